@@ -32,8 +32,8 @@ from benchmarks.machine import machine, measured_on
 from benchmarks.tables import fill, table
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.prober import Prober
-from pyminuteman.controller.backends.reports import report_key
 from pyminuteman.controller.backends.steering import CheckKey
+from pyminuteman.controller.backends.verdicts import UNHEALTHY
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
@@ -293,7 +293,7 @@ def own(cluster: Cluster, number: int) -> None:
 
 def checked(cluster: Cluster, number: int) -> None:
     one = next(one for one in cluster.vips[3].backends if one.address in cluster.logs)
-    cluster.store.write(cluster.logs[one.address], {report_key(one.key): None if number % 2 else b"refused"})
+    cluster.store.write(cluster.logs[one.address], {f"{UNHEALTHY}{one.key}": None if number % 2 else b"refused"})
 
 
 def new(cluster: Cluster, number: int) -> None:

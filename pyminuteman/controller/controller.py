@@ -28,7 +28,7 @@ from pyminuteman.controller.backends.hosts import Gossip, HostNews
 from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_members, hosts_with_tags
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import ClusterNews, KernelTable, Results, Steering
-from pyminuteman.controller.backends.verdicts import PREFIX as VERDICTS
+from pyminuteman.controller.backends.verdicts import Nodes
 from pyminuteman.controller.claims.orphans import REVIEW_SECONDS, Orphans
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
 from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
@@ -197,8 +197,7 @@ class Controller:
         """Apply changes of the store. Return the previous overrides if they were re-read, else None."""
         if changes.everything or any(key.name.startswith(forgotten.PREFIX) for key in changes.shared):
             self.forgotten = forgotten.read_forgotten(self._store.shared(forgotten.PREFIX))
-        if changes.everything or any(key.startswith(VERDICTS) for key in changes.own):
-            self.steering.verdicts.read(self._store.entries(VERDICTS))
+        self.steering.verdicts.update(changes)
         if changes.everything or any(key.name.startswith(removals.CONFIRMED) for key in changes.shared):
             self._confirmations = removals.read_confirmations(self._store.shared(removals.CONFIRMED), self._store.me)
         self.orphans.update(changes)
@@ -231,7 +230,7 @@ class Controller:
         )
         self._began_cut_off = _is_alone(members) and len(own) < len(self._builder.claims)
         self._strangers = dict.fromkeys(self._table.agents - self._hosts.keys() - self._own, Gossip.SUSPECTED)
-        found = yield from self.steering.begin(kernel, now)
+        found = yield from self.steering.begin(kernel, now, ClusterNews(nodes=self._nodes()))
         for address in tuple(self._strangers):
             for vip, backend in self._table.backends_on(address):
                 if found.get((vip.key, backend.key), True):
@@ -248,7 +247,7 @@ class Controller:
         # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
         if self._out_at_start and self.overrides.node_drains.keys() - agents.keys():
             operator = replace(operator, drained=operator.drained.union(*self._out_at_start.values()))
-        self.steering.decide(results, now, ClusterNews(hosts=hosts, addresses=agents, live=self._live, operator=operator))
+        self.steering.decide(results, now, ClusterNews(hosts=hosts, nodes=self._nodes(), operator=operator))
         self._table.set_unknown(self._may_be_wanted(sources))
         self._table.set_removed(dead=self.states.hosts.dead, dismissed=frozenset(self._dismissed))
         state = yield from self._builder.refreshing(self.states.hosts.reach)
@@ -256,6 +255,9 @@ class Controller:
             return state
         known_services = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}
         return replace(state, services=known_services, unknown=frozenset((None,)))
+
+    def _nodes(self) -> Nodes:
+        return Nodes(addresses=self._agents, live=self._live, copiers=self.orphans.copiers)
 
     def intentions(self) -> Intentions:
         """Which removals are meant. Ask directly after :meth:`look`."""
@@ -285,7 +287,6 @@ class Controller:
             self._reader.ignored = ignored
             yield from self._reader.update(Changes(everything=True))
         ended += self.orphans.review(members, ignored, partial(self.states.answers, now=now), now)
-        self.steering.verdicts.repeated = self.orphans.published_vips
         self._dismiss([*ended, *self._left_behind(members, now)], now)
         yield from self._builder.judge_changes()
         return members

@@ -24,7 +24,7 @@ import trio
 
 from pyminuteman._util.time_slice import Rest, in_slices
 from pyminuteman.controller import drain_reports, forgotten, removals
-from pyminuteman.controller.backends import reports, verdicts
+from pyminuteman.controller.backends import verdicts
 from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.reachability import addresses_of
@@ -58,8 +58,7 @@ from pyminuteman.vips.model import BackendKey
 
 _PUBLISHED: Final = (
     *PREFIXES,
-    *reports.PREFIXES,
-    verdicts.PREFIX,
+    *verdicts.PREFIXES,
     ORPHANS,
     READINGS,
     drain_reports.PREFIX,
@@ -299,7 +298,7 @@ class NodeRunner:
         others = written | self._held_entry | self._drain_reports | self.controller.orphans.entries
         others |= self.parts.floating_entries()
         room = self.publisher.room_beside(len(claims.published.entries) + len(others))
-        results, self.unshared_results = reports.fitting(self._health_entries(), room)
+        results, self.unshared_results = verdicts.fitting(self._health_entries(), room)
         return await self.publisher.publish(claims.published, {**others, **results})
 
     def _health_entries(self) -> dict[str, bytes]:

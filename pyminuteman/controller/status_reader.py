@@ -13,7 +13,6 @@ from pyminuteman import __version__
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller import drain_reports, removals
-from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.controller.claims.faults import gather
@@ -112,7 +111,7 @@ class StatusReader:
             health=default_checks(node),
             verdicts=vip_verdicts(node),
             has_default_check=controller.steering.has_default_check,
-            failed_checks=reports.reasons(store) if statistics else {},
+            failed_checks=controller.steering.verdicts.reasons() if statistics else {},
             probes=_probes(node.prober.states),
             ejections=dict(node.prober.states.ejections),
             retried=dict(node.prober.states.retried),
@@ -189,8 +188,8 @@ def held_elsewhere(node: NodeRunner) -> HeldElsewhere | None:
 
 
 def _faults(node: NodeRunner) -> Faults:
-    controller = node.controller
-    faults = gather(node.parts.builder.claims, controller.overrides, controller.steering.reports, node.publisher.unpublished)
+    overrides, verdicts = node.controller.overrides, node.controller.steering.verdicts
+    faults = gather(node.parts.builder.claims, overrides, verdicts.faults, node.publisher.unpublished)
     return replace(faults, unshared_results=node.unshared_results)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.reports import HealthReports
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
 from pyminuteman.controller.claims.faults import gather
 from pyminuteman.controller.overrides import read_overrides
@@ -19,7 +18,7 @@ def test_faults_of_each_kind_are_counted_and_sampled() -> None:
     claims.update(ONE, "vip/2", b"")
     claims.update(ONE, "vip/2", None)
     overrides = read_overrides({SharedKey.register("drain/node/x"): 5})
-    words = HealthReports(faults=((ONE, "unhealthy/x", "it names no backend"),) * (FAULTS_KEPT + 1))
+    words = [(ONE, "unhealthy/x", "it names no backend")] * (FAULTS_KEPT + 1)
     found = gather(claims, overrides, words, {"tcp://11.0.0.1:80": "no room"})
     assert found.counts == {"claim": 1, "mark": 1, "health": FAULTS_KEPT + 1}
     assert (found.claims_total, found.unpublished) == (2, {"tcp://11.0.0.1:80": "no room"})

@@ -9,10 +9,10 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import reports as health_words
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import KernelTable
+from pyminuteman.controller.backends.verdicts import UNHEALTHY
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
@@ -293,7 +293,7 @@ def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
             now = said[owner, key] = encode([claim]) if rng.random() < 0.7 else {}
             node.replica.owners.write(logs[owner], {**gone, **now}.items())
         else:
-            word = health_words.report_key(BackendKey(hosts[owner], 80))
+            word = f"{UNHEALTHY}{hosts[owner]}:80"
             node.replica.owners.write(logs[owner], [(word, rng.choice((None, b"refused")))])
         if rng.random() < 0.1:
             there = [number for number in (2, 3) if rng.random() < 0.9]
@@ -305,6 +305,7 @@ def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
         changed, node.replica.owners.changed = node.replica.owners.changed, set()
         at_once(node.controller.update(Changes(own=frozenset(changed))))
 
+        node.controller.steering.verdicts.failures.clear()  # a fresh node cannot know what an absent one has withdrawn
         fresh = node.controller_of(view := builder())
         at_once(fresh.update(EVERYTHING))
         assert node.look(source) == at_once(fresh.look([source], {}, node.network.now))

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.reports import BAD, GOOD, HealthReports, read_reports, reasons, report_key, verdict_entries
+from pyminuteman.controller.backends.verdicts import BAD, GOOD, UNHEALTHY, Nodes, Verdicts
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
-from pyminuteman.kv.store import Entry
+from pyminuteman.kv.store import Changes, Entry
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
@@ -33,24 +33,41 @@ class Store:
         return {entry.owner: entry.value for entry in self.said if entry.key == key}
 
 
-def read(*said: tuple[NodeId, str], claimants=(ONE,), value: bytes = b"refused") -> HealthReports:
-    web = VIP(WEB, (Backend("10.0.0.1", 8080), Backend("172.17.0.2", 80, agent="10.0.0.1"), Backend("192.0.2.1", 1)))
+def at(key: BackendKey, agent: str = "") -> Backend:
+    return Backend(key.address, key.port, agent=agent)
+
+
+def report_key(backend: BackendKey) -> str:
+    return f"{UNHEALTHY}{backend}"
+
+
+def decided(*said: tuple[NodeId, str], claimants=(ONE,), live=(TWO, THREE), value: bytes = b"refused") -> Verdicts:
+    web = VIP(WEB, (at(HERE), at(SIX), at(CONTAINER, "10.0.0.1"), at(DATABASE)))
     table = DesiredTable()
     table.replace(
         [*(Claim(web, node=str(node)) for node in claimants), Claim(VIP(API, (Backend("172.17.0.2", 80, agent="10.0.0.2"),)))]
     )
-    return read_reports(Store(*said, value=value), table, lambda node: ADDRESSES.get(node, ()))
+    verdicts = Verdicts(table, Store(*said, value=value))
+    verdicts.update(Changes(everything=True))
+    verdicts.decide({}, Nodes(addresses=ADDRESSES, live=dict.fromkeys(live, ())), 0.0)
+    return verdicts
+
+
+def read(*said: tuple[NodeId, str], **more):
+    """The accepted reports, and the faults."""
+    verdicts = decided(*said, **more)
+    return verdicts.reports(), tuple(verdicts.faults)
 
 
 def test_the_host_of_a_backend_is_believed() -> None:
-    assert read((ONE, report_key(HERE)), (ONE, report_key(SIX))) == ({(None, HERE): None, (None, SIX): None}, ())
+    assert read((ONE, report_key(HERE)), (ONE, report_key(SIX))) == ({(WEB, HERE): None, (WEB, SIX): None}, ())
 
 
 def test_health_reports_from_other_hosts_are_faults() -> None:
     for owner in (TWO, THREE):
         assert read((owner, report_key(HERE))) == ({}, ((owner, report_key(HERE), "it is not on a host of that node"),))
-    found = read((TWO, report_key(DATABASE)))
-    assert (found.unhealthy, len(found.faults)) == ({}, 1)
+    reports, faults = read((TWO, report_key(DATABASE)))
+    assert (reports, len(faults)) == ({}, 1)
 
 
 def test_a_report_on_a_container_applies_only_to_vips_that_place_it_on_that_host() -> None:
@@ -64,7 +81,7 @@ def test_a_backend_that_no_vip_has_is_no_fault() -> None:
 
 @pytest.mark.parametrize(
     "key", ["unhealthy/", "unhealthy/x", "unhealthy/10.0.0.1:0", "unhealthy/10.0.0.1:+1", "unhealthy/10.0.0.1:\u00b2",
-            "unhealthy/10.0.0.1:08080", "unhealthy/[10.0.0.1]:8080", "unhealthy/x:80", "unhealthy/10.0.0.1:99999999999999999999"]
+            "unhealthy/10.0.0.1:08080", "unhealthy/[10.0.0.1]:8080", "unhealthy/x:80", "unhealthy/10.0.0.1:" + "9" * 20]
 )  # fmt: skip
 def test_a_report_key_without_a_backend_is_a_fault(key: str) -> None:
     assert read((ONE, key)) == ({}, ((ONE, key, "it names no backend"),))
@@ -83,19 +100,42 @@ def test_a_report_key_without_a_backend_is_a_fault(key: str) -> None:
 )
 def test_one_good_verdict_of_a_claimant_keeps_a_backend(claimants, bad, good, is_out: bool) -> None:
     said = [*((node, f"{BAD}{DATABASE}") for node in bad), *((node, f"{GOOD}{DATABASE}") for node in good)]
-    assert read(*said, claimants=claimants).unhealthy == ({(WEB, DATABASE): None} if is_out else {})
+    assert read(*said, claimants=claimants)[0] == ({(WEB, DATABASE): None} if is_out else {})
+
+
+def test_the_pass_of_a_dead_claimant_gives_way_to_the_failure_of_a_live_one() -> None:
+    said = (TWO, f"{GOOD}{DATABASE}"), (THREE, f"{BAD}{DATABASE}")
+    assert read(*said, claimants=(TWO, THREE), live=[THREE])[0] == {(WEB, DATABASE): None}
+
+
+@pytest.mark.parametrize(("live", "is_out"), [([TWO], True), ([], False)])
+def test_a_claimants_pass_outweighs_the_backends_host_only_if_that_is_dead(live, is_out: bool) -> None:
+    table = DesiredTable()
+    table.replace([Claim(VIP(API, (at(CONTAINER, "10.0.0.2"),)), node=str(ONE))])
+    verdicts = Verdicts(table, Store((TWO, report_key(CONTAINER)), (ONE, f"{GOOD}{CONTAINER}")))
+    verdicts.update(Changes(everything=True))
+    verdicts.decide({}, Nodes(addresses=ADDRESSES, live=dict.fromkeys(live, ())), 0.0)
+    assert bool(verdicts.failures) is is_out
+
+
+def test_a_failure_without_a_reason_is_no_pass() -> None:
+    assert read((ONE, report_key(HERE)), value=b"")[0] == {(WEB, HERE): None}
 
 
 def test_reasons_gives_the_reporting_node_and_text() -> None:
-    store = Store((ONE, f"unhealthy/{HERE}"), (TWO, f"{BAD}{SIX}"), (ONE, "unhealthy/nobody"), value=b"\xff" * 999)
-    assert reasons(store) == {HERE: (ONE, "\ufffd" * 200), SIX: (TWO, "\ufffd" * 200)}
+    said = (ONE, f"unhealthy/{HERE}"), (TWO, f"{BAD}{SIX}"), (ONE, "unhealthy/nobody"), (THREE, f"{BAD}{DATABASE}")
+    assert decided(*said, claimants=[TWO], value=b"\xff" * 999).reasons() == {
+        HERE: (ONE, "\ufffd" * 200),
+        SIX: (TWO, "\ufffd" * 200),
+    }
 
 
 def published(health: Health, store=None, *, counts: bool = True, check=None) -> dict[str, bytes]:
     both = HERE, DATABASE
     targets = dict.fromkeys(both, Target(check or TCPCheck("10.0.0.1", 1)))
     failing = both if counts and not health.healthy else ()
-    return verdict_entries(store or Store(), targets, dict.fromkeys(both, health), here={HERE}, failing=failing)
+    verdicts = Verdicts(DesiredTable(), store or Store())
+    return verdicts.entries_of_defaults(targets, dict.fromkeys(both, health), here={HERE}, failing=failing)
 
 
 def test_verdicts_are_published_by_where_the_backend_is_and_stand_until_the_next() -> None:
@@ -123,5 +163,5 @@ def test_a_report_names_its_check_if_other_nodes_can_make_it(check, repeated) ->
     value = published(Health(healthy=False, confirmed=True, since=0.0, reason="[fd00::1]:80: no"), check=check)[
         report_key(HERE)
     ]
-    assert read((ONE, report_key(HERE)), value=value).unhealthy == {(None, HERE): repeated}
-    assert reasons(Store((ONE, report_key(HERE)), value=value)) == {HERE: (ONE, "[fd00::1]:80: no")}
+    assert read((ONE, report_key(HERE)), value=value)[0] == {(WEB, HERE): repeated}
+    assert decided((ONE, report_key(HERE)), value=value).reasons() == {HERE: (ONE, "[fd00::1]:80: no")}

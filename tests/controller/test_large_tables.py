@@ -10,7 +10,7 @@ import trio
 
 from pyminuteman._util import time_slice
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import reports
+from pyminuteman.controller.backends import verdicts
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig
@@ -51,7 +51,7 @@ def backends(size, agent=""):
     return [Backend(f"10.0.{1 + at // 250}.{1 + at % 250}", 80, agent=agent) for at in range(size)]
 
 
-@pytest.mark.parametrize("evidence", [reports.BAD, reports.UNHEALTHY, "own checks"])
+@pytest.mark.parametrize("evidence", [verdicts.BAD, verdicts.UNHEALTHY, "own checks"])
 def test_failing_backends_cost_no_more_than_their_number(evidence):
     def cost(size):
         listed = backends(size, agent="10.0.0.1")
@@ -141,7 +141,7 @@ async def test_three_nodes_publish_a_registry_that_all_read():
         readers = await registry_readers(cluster, 6, vip(WEB, 21, 22))
         three = publishers(readers)
         assert len(three) == 3
-        assert publishers(readers, reports.GOOD) == three
+        assert publishers(readers, verdicts.GOOD) == three
         for node in readers:  # as if they polled, each at another moment
             await say(node, vip(WEB, 21, 23), vip(API, 24))
             assert 23 in node.kernel.weights(), "it follows its own reading"
@@ -184,10 +184,10 @@ async def test_no_node_stands_by_where_its_next_change_could_be_its_own(what):
 
 
 def test_failures_are_shared_first_and_passing_default_checks_are_not_missed():
-    results = {f"{reports.GOOD}a": b"", "verdict/x/b": b"", f"{reports.BAD}c": b"refused"}
-    assert reports.fitting(results, 3) == (results, 0)
-    assert reports.fitting(results, 2) == ({f"{reports.BAD}c": b"refused", "verdict/x/b": b""}, 0)
-    assert reports.fitting(results, 1) == ({f"{reports.BAD}c": b"refused"}, 1)
+    results = {f"{verdicts.GOOD}a": b"", "verdict/x/b": b"", f"{verdicts.BAD}c": b"refused"}
+    assert verdicts.fitting(results, 3) == (results, 0)
+    assert verdicts.fitting(results, 2) == ({f"{verdicts.BAD}c": b"refused", "verdict/x/b": b""}, 0)
+    assert verdicts.fitting(results, 1) == ({f"{verdicts.BAD}c": b"refused"}, 1)
 
 
 @pytest.mark.parametrize("limits", [StoreLimits(own_keys_max=20), StoreLimits(entries_max=22)], ids=["own", "all"])
@@ -198,7 +198,7 @@ async def test_results_of_checks_make_room_for_a_new_vip(limits):
         node.configure(policy=SourceHealthConfig())
         first = vip(WEB, *range(11, 21))
         await say(node, first)
-        assert any(key.startswith(reports.GOOD) for key in node.runner.store.own())
+        assert any(key.startswith(verdicts.GOOD) for key in node.runner.store.own())
         await say(node, first, vip(API, 21, 22))
         assert node.kernel.weights(API) == {21: 1, 22: 1}
         assert texts("untold", await seen_by(node)) + texts("check", await seen_by(node)) == []

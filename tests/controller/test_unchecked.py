@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman._util.pieces import at_once
-from pyminuteman.controller.backends import reports
+from pyminuteman.controller.backends import verdicts
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.membership.effects import MemberStatus
 from tests.controller.backends import backend, web
@@ -28,12 +28,12 @@ def test_a_node_says_which_backends_on_its_host_it_does_not_check(check: str) ->
     at_once(steering.follow([], SourceHealthConfig(check=check)))
     steering.checks()
     assert steering.has_default_check(on(HERE)) is bool(check)
-    assert steering.entries({}) == ({} if check else {f"{reports.OFF}{HERE}:8080": b""})
+    assert steering.entries({}) == ({} if check else {f"{verdicts.OFF}{HERE}:8080": b""})
 
 
 @pytest.mark.parametrize(
     ("address", "prefix", "checked"),
-    [(THERE, "other/", True), (THERE, reports.OFF, False), (OUTSIDE, "other/", False), (OUTSIDE, reports.GOOD, True)],
+    [(THERE, "other/", True), (THERE, verdicts.OFF, False), (OUTSIDE, "other/", False), (OUTSIDE, verdicts.GOOD, True)],
 )
 def test_the_checks_of_other_nodes_are_known_by_their_entries(address: str, prefix: str, checked: bool) -> None:
     node = Node(others={f"{prefix}{address}:8080": b""})
@@ -44,5 +44,5 @@ def test_the_checks_of_other_nodes_are_known_by_their_entries(address: str, pref
 
 
 def test_these_entries_give_way_to_results_in_a_full_store() -> None:
-    failure = {f"{reports.BAD}b": b"refused"}
-    assert reports.fitting({f"{reports.OFF}a": b"", **failure}, 1) == (failure, 0)
+    failure = {f"{verdicts.BAD}b": b"refused"}
+    assert verdicts.fitting({f"{verdicts.OFF}a": b"", **failure}, 1) == (failure, 0)

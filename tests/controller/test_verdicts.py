@@ -13,7 +13,7 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
 from pyminuteman.controller.backends.reachability import hosts_with_tags
-from pyminuteman.controller.backends.verdicts import Verdicts, VIPVerdict
+from pyminuteman.controller.backends.verdicts import Nodes, Verdicts, VIPVerdict
 from pyminuteman.controller.claims.entries import BACKUP, OPTIONS, ClaimTable, encode
 from pyminuteman.controller.claims.entries import CHECK as SHOWN_CHECK
 from pyminuteman.controller.claims.own import SourceSnapshot
@@ -21,6 +21,7 @@ from pyminuteman.controller.claims.sources import Sources
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Destination, ServiceKey
+from pyminuteman.kv.store import Changes, Entry
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
@@ -29,6 +30,7 @@ from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from tests.controller import backends
 from tests.controller.test_check_targets import OWN, listed, runner, targets
 from tests.controller.test_controller import THERE, Node
+from tests.controller.test_health_reports import Store
 from tests.controller.test_node import cluster
 from tests.controller.test_reachability import ALIVE, members, record
 from tests.support.tools import tool
@@ -110,7 +112,9 @@ class Judge:
 
     def __init__(self, own_address="10.0.0.1", **settings):
         self.table = DesiredTable(own_addresses=[own_address])
-        self.verdicts = Verdicts(self.table, ME)
+        self.store = Store()
+        self.store.me = ME
+        self.verdicts = Verdicts(self.table, self.store)
         self.claim(**settings)
 
     def claim(self, check=CHECK, **settings):
@@ -119,12 +123,16 @@ class Judge:
         self.table.replace([*(Claim(vip, node=str(node)) for node in (ME, A, B)), *others])
 
     def hear(self, said):
-        written = [(node, self.verdicts.entries({PAIR: health}, ())) for node, health in said.items()]
-        self.verdicts.read([("verdict/x/y", A, b""), *((*one, node, *one.values()) for node, one in written)])
+        written = [(node, self.verdicts.entries_of_vips({PAIR: health}, ())) for node, health in said.items()]
+        self.read([("verdict/x/y", A, b""), *((*one, node, *one.values()) for node, one in written)])
+
+    def read(self, entries):
+        self.store.said = [Entry(*entry) for entry in entries]
+        self.verdicts.update(Changes(everything=True))
 
     def decide(self, said, live=(A, B, STRANGER), own=None, address="10.0.0.2"):
         self.hear(said)
-        self.verdicts.decide({PAIR: own} if own else {}, dict.fromkeys(live, (address,)))
+        self.verdicts.decide({PAIR: own} if own else {}, Nodes(live=dict.fromkeys(live, (address,))), 0.0)
         assert self.verdicts.current.keys() == {PAIR}
         return self.verdicts.current[PAIR].verdict
 
@@ -150,9 +158,9 @@ def test_whose_verdict_counts(said, more, verdict):
 def test_each_backend_of_a_vip_has_a_verdict_of_its_own():
     judge, other = Judge(), Backend("10.0.0.6", 80)
     judge.table.replace([Claim(VIP(PRIMARY, (DB, other), VIPSettings(check=CHECK)), node=str(A))])
-    entries = judge.verdicts.entries({PAIR: FAILS, (PRIMARY, other.key): PASSES}, ())
-    judge.verdicts.read([(key, A, value) for key, value in entries.items()])
-    judge.verdicts.decide({}, {A: ()})
+    entries = judge.verdicts.entries_of_vips({PAIR: FAILS, (PRIMARY, other.key): PASSES}, ())
+    judge.read([(key, A, value) for key, value in entries.items()])
+    judge.verdicts.decide({}, Nodes(live={A: ()}), 0.0)
     assert {pair[1]: found.verdict for pair, found in judge.verdicts.current.items()} == {DB.key: BAD, other.key: GOOD}
 
 
@@ -184,12 +192,15 @@ def test_only_known_verdicts_of_an_absent_nodes_vip_are_repeated():
     judge, unchecked = Judge(), Backend("10.0.0.6", 80)
     claim = Claim(VIP(PRIMARY, (DB, unchecked), VIPSettings(check=CHECK)), node=str(A), is_orphan=True)
     judge.table.replace([claim])
-    judge.verdicts.repeated = frozenset({PRIMARY})
     judge.hear({STRANGER: FAILS})
-    judge.verdicts.decide({}, {})
-    assert list(judge.verdicts.entries({}, ()).values()) == [b"503"]
+    judge.verdicts.decide({}, Nodes(copiers={PRIMARY: {ME}}), 0.0)
+    assert judge.verdicts.copies == {}, "that node does not publish the claim"
+    nodes = Nodes(copiers={PRIMARY: {ME, STRANGER}})
+    judge.verdicts.decide({}, nodes, 0.0)
+    assert list(judge.verdicts.copies.values()) == [b"503"]
     judge.table.replace([replace(claim, is_orphan=False)])
-    assert judge.verdicts.entries({}, ()) == {}, "its node is back"
+    judge.verdicts.decide({}, nodes, 0.0)
+    assert judge.verdicts.copies == {}, "its node is back"
 
 
 def test_checking_is_left_to_the_backends_own_host():
@@ -201,11 +212,11 @@ def test_checking_is_left_to_the_backends_own_host():
 
 def test_our_verdict_stays_published_until_the_check_decides_or_ends():
     judge = Judge()
-    failed = judge.verdicts.entries({PAIR: FAILS}, ())
-    assert judge.verdicts.entries({PAIR: UNDECIDED}, ()) == {}
-    judge.hear({ME: FAILS})
-    assert judge.verdicts.entries({PAIR: UNDECIDED}, ()) == judge.verdicts.entries({}, {PRIMARY}) == failed
-    assert judge.verdicts.entries({}, ()) == {}
+    failed = judge.verdicts.entries_of_vips({PAIR: FAILS}, ())
+    assert judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ()) == {}
+    judge.decide({ME: FAILS})
+    assert judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ()) == judge.verdicts.entries_of_vips({}, {PRIMARY}) == failed
+    assert judge.verdicts.entries_of_vips({}, ()) == {}
 
 
 def test_a_backend_that_passes_again_is_probed_at_once_and_reports_on_it_do_not_count():

@@ -5,8 +5,8 @@ table after each decision::
 
     follow(sources) -> checks() -> results -> decide(results) -> DesiredTable -> vips.choice -> the kernel
 
-Checks travel on two tracks: a backend's default check (:mod:`~pyminuteman.controller.backends.reports`), and the checks that
-belong to one VIP (:mod:`~pyminuteman.controller.backends.verdicts`). Callers see only one set of checks and one of results.
+A backend has a default check, and may have checks that belong to one VIP. Callers see one set of checks and one of results.
+Nodes share the results through :mod:`~pyminuteman.controller.backends.verdicts`.
 """
 
 from __future__ import annotations
@@ -17,13 +17,11 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from pyminuteman._util.pieces import Pieces
-from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.admission import Admission
 from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs, default_target, with_container
 from pyminuteman.controller.backends.hosts import HostNews
 from pyminuteman.controller.backends.states import BackendStates, Knowledge
-from pyminuteman.controller.backends.verdicts import Pair, Verdicts
+from pyminuteman.controller.backends.verdicts import OFF, Nodes, Pair, Verdicts, path_of
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.options import SourceHealthConfig
@@ -55,14 +53,12 @@ class ClusterNews:
 
     Attributes:
         hosts: What the membership says, by address.
-        addresses: Those of all members, this node included.
-        live: Those of the other members that are alive.
+        nodes: Who may publish the results of checks.
         operator: Drains and weights.
     """
 
     hosts: Mapping[str, HostNews] = field(default_factory=dict)
-    addresses: Mapping[NodeId, Collection[str]] = field(default_factory=dict)
-    live: Mapping[NodeId, Collection[str]] = field(default_factory=dict)
+    nodes: Nodes = field(default_factory=Nodes)
     operator: Adjustments = field(default_factory=Adjustments)
 
 
@@ -74,9 +70,6 @@ class Steering:
         permitted: Returns a check itself, or one that says why it is forbidden.
         store: Where nodes share their results; None without a cluster.
         has_daemon: Whether a daemon on another host, given by its address, checks the backends there.
-
-    Attributes:
-        reports: What nodes report of their default checks, as of the last decision.
     """
 
     def __init__(
@@ -88,8 +81,7 @@ class Steering:
         has_daemon: Callable[[str], bool] = lambda _host: False,
     ) -> None:
         self.states = states
-        self.verdicts = Verdicts(states.table, None if store is None else store.me)
-        self.reports = reports.HealthReports()
+        self.verdicts = Verdicts(states.table, store)
         self._table = states.table
         self._store = store
         self._permitted = permitted
@@ -98,6 +90,7 @@ class Steering:
         self._own_addresses = states.table.own_addresses
         self._targets = CheckTargets(self._own_addresses)
         self._health = SourceHealthConfig(check="")
+        self._sources: tuple[ListedVIPs, ...] = ()
         self._listed_of_vips: dict[Pair, Target] = {}
         self._defaults: dict[BackendKey, Target] = {}
         self._here: Collection[BackendKey] = ()
@@ -113,7 +106,8 @@ class Steering:
         if self._own_addresses != self._table.own_addresses:
             self._own_addresses = self._table.own_addresses
             self._targets = CheckTargets(self._own_addresses)
-        yield from self._targets.follow(sources)
+        self._sources = tuple(sources)
+        yield from self._targets.follow(self._sources)
         self._listed_of_vips = self._targets.of_vips()
         self._health = self.states.probes.policy = health
 
@@ -154,15 +148,13 @@ class Steering:
             return True
         if backend.key in self._unchecked_here:
             return False
-        if self._store is None:
-            return False
         has_daemon = self._has_daemon(backend.agent or backend.address)
-        return reports.is_checked_elsewhere(self._store, backend.key, has_daemon=has_daemon)
+        return self.verdicts.is_checked_elsewhere(backend.key, has_daemon=has_daemon)
 
     def outline(self) -> object:
         """A value that changes when a decision has changed the checks to run, or the entries to publish."""
-        states = self.states
-        return self._backends_here(), self._of_vips(), self._undescribed(), states.failing, states.hosts.unattended
+        checks = self._backends_here(), self._of_vips(), self.states.hosts.unattended
+        return checks, self._undescribed(), self._undescribed_failures(), self.states.failing, self.verdicts.copies
 
     def _backends_here(self) -> list[Backend]:
         """The backends on this host that have the default check, whoever claims them."""
@@ -202,6 +194,19 @@ class Steering:
         others = self._table.checked - {vip for vip, _ in self._listed_of_vips}
         return frozenset(vip for vip in others if any(one.node == me and one.check_kind for one in self._table.claims_on(vip)))
 
+    def _undescribed_failures(self) -> set[BackendKey]:
+        """Likewise the backends whose default check last failed on this node, and that no daemon on their host checks."""
+        ended = [
+            (vip, key)
+            for (vip, key), found in self.verdicts.failures.items()
+            if found.node is None
+            if key not in self._defaults
+            if vip in self._table.vips_with(key)
+            if not self._has_daemon(self._table.backend(vip, key).agent or key.address)
+        ]
+        described = {vip.key for source in self._sources for vip in source.vips} if ended else set()
+        return {key for vip, key in ended if vip not in described}
+
     # Their results
 
     def of_backends(self, results: Results) -> dict[BackendKey, Health]:
@@ -224,18 +229,20 @@ class Steering:
 
     def entries(self, results: Results) -> dict[str, bytes]:
         """The entries by which this node shares its results."""
-        assert self._store is not None, "without a cluster nothing is published"
         defaults = self.of_backends(results)
         for key in self._targets.unpublished(defaults.keys() - self._here):
             del defaults[key]
-        entries = reports.verdict_entries(self._store, self._defaults, defaults, here=self._here, failing=self.states.failing)
-        entries |= {f"{reports.OFF}{key}": b"" for key in self._unchecked_here}
-        return entries | self.verdicts.entries(self.of_vips(results), self._undescribed())
+        entries = self.verdicts.entries_of_defaults(self._defaults, defaults, here=self._here, failing=self.states.failing)
+        for key in self._undescribed_failures():
+            entries |= self.verdicts.own_entries(key)
+        entries |= {f"{OFF}{key}": b"" for key in self._unchecked_here}
+        return entries | self.verdicts.copies | self.verdicts.entries_of_vips(self.of_vips(results), self._undescribed())
 
     # Deciding
 
-    def begin(self, kernel: KernelTable, now: float) -> Pieces[dict[Pair, bool]]:
+    def begin(self, kernel: KernelTable, now: float, cluster: ClusterNews = ClusterNews()) -> Pieces[dict[Pair, bool]]:
         """Prepare the first decision, so that a restart changes nothing. Return whether the kernel had each backend in use."""
+        self.verdicts.decide({}, cluster.nodes, now)  # or the first entries would withdraw what this node had published
         found: dict[Pair, bool] = {}
         for vip in tuple(self._table.vips.values()):
             services = [kernel[key] for key in self._table.service_keys(vip.key) if key in kernel]
@@ -258,16 +265,14 @@ class Steering:
     def decide(self, results: Results, now: float, cluster: ClusterNews = ClusterNews()) -> None:
         """Give the table the trouble of each backend. ``results`` are those of :meth:`checks`, timed like ``now``."""
         defaults = self.of_backends(results)
-        if self._store is not None:
-            self.reports = reports.read_reports(self._store, self._table, lambda node: cluster.addresses.get(node, ()))
-        self.verdicts.decide(self.of_vips(results), cluster.live)
+        self.verdicts.decide(self.of_vips(results), cluster.nodes, now)
         known = Knowledge(
             hosts=cluster.hosts,
             checks=defaults,
             only_connects=self._only_connects,
-            has_verdict=self._has_verdict,
-            reports=self.reports.unhealthy,
-            path_of=lambda backend: reports.path_of(self._targets.listed(backend)),
+            has_verdict=lambda backend: bool(self.verdicts.own_entries(backend)),
+            reports=self.verdicts.reports(),
+            path_of=lambda backend: path_of(self._targets.listed(backend)),
             operator=cluster.operator,
             of_vips=self.verdicts.current,
             unadmitted=self._admission.decide(*self._undecided(defaults)),
@@ -281,7 +286,7 @@ class Steering:
     @property
     def again_at(self) -> float:
         """When to :meth:`decide` again without any news."""
-        return min(self.states.again_at, self._table.again_at)
+        return min(self.states.again_at, self.verdicts.again_at, self._table.again_at)
 
     def _undecided(self, defaults: Mapping[BackendKey, Health]) -> tuple[set[Pair], set[Pair]]:
         """The backends whose check has no verdict yet, and those of them whose check only connects."""
@@ -299,6 +304,3 @@ class Steering:
     def _only_connects(self, backend: BackendKey) -> bool:
         target = self._defaults.get(backend)
         return target is not None and isinstance(target.check, TCPCheck)
-
-    def _has_verdict(self, backend: BackendKey) -> bool:
-        return self._store is not None and bool(reports.own_verdicts(self._store, backend))

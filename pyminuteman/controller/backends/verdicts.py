@@ -1,35 +1,72 @@
-"""The verdicts of checks that belong to one VIP. Pure.
+"""The results of health checks in a cluster: how they are published, whose count, and when they end. Pure.
 
-Such a check may hold a secret or name a program, so it never leaves the nodes whose sources describe it. They make it, and
-publish ``verdict/VIP/BACKEND``: empty if it passes, and else the reason. VIP is a hash of its key.
+``unhealthy/BACKEND``              Its default check fails, says the node on its host. That node publishes no passes.
+``checked/good|bad/BACKEND``       Its default check passes or fails, says a claimant. Its host has no daemon.
+``checked/off/BACKEND``            The node on its host has no check for it. That is only shown.
+``verdict/HASH/BACKEND``           The result of a check that belongs to the VIP with this hash. It is empty for a pass.
+``verdict/HASH-default/BACKEND``   A copy of a default check's last failure behind that VIP. Nodes of 0.2.0 ignore it.
 
-1. Only the verdicts of a VIP's claimants count. One good verdict keeps a backend in.
-2. This node's own check has the last word. Verdicts of live nodes come next, and then those of dead ones or of our last run.
-   Among the latter, the node whose verdict counted last goes first, since that is the most recent.
-3. When all verdicts have gone, the last one stays.
-4. A backend that has never had one is *awaited*: see :mod:`~pyminuteman.controller.backends.admission`.
-5. If the backend's own host publishes a verdict, the other claimants leave the checking to it.
-6. While all claimants of a VIP are away, the nodes that publish its claims repeat its last verdicts, for nodes that start later.
+The value of a failure is its reason. If other nodes can repeat a default check, its name comes first: ``[tcp] refused``. A
+VIP's own check may hold a secret or name a program, so it never leaves the nodes whose sources describe it.
+
+1. A result counts only from a claimant of the VIP, or for a default check from the backend's host. So a faulty or lying node
+   can take out no other backends. A result for a backend of no VIP is not a fault: the claim may still be on its way.
+2. This node's own check has the last word. Live nodes come next, and one pass among them keeps a backend in. Among dead nodes,
+   the one that counted last goes first, since its result is the most recent.
+3. A node's result stays published until its next one, also across a restart, and while its source cannot be read.
+4. When a result goes with its node, it stays in effect until there is a new one, or the check has ended.
+5. The nodes that publish the claims of an absent node repeat these results for later nodes. Only their copies count.
+6. If the backend's own host makes a VIP's check, the other claimants leave the checking to it.
+
+A backend is in use unless its default check fails. So passes of that check are looked up only beside a failure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
-from functools import lru_cache
+import re
+from collections.abc import Collection, Container, Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import cache, lru_cache
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from itertools import chain, islice
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pyminuteman._util.strings import parse_digits
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.health.monitor import Health
+from pyminuteman.health.checks import HTTPCheck, TCPCheck
+from pyminuteman.health.monitor import Health, Target
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
+from pyminuteman.vips.resolution import BackendTarget
 
-PREFIX: Final = "verdict/"
-REASON_MAX_BYTES: Final = 200
+if TYPE_CHECKING:  # `vips apply --watch` has no store, and need not load one
+    from pyminuteman.controller.claims.reader import StoreReader
+    from pyminuteman.kv.store import Changes
+
+UNHEALTHY: Final = "unhealthy/"
+GOOD: Final = "checked/good/"
+BAD: Final = "checked/bad/"
+OFF: Final = "checked/off/"
+OF_VIP: Final = "verdict/"
+PREFIXES: Final = (UNHEALTHY, GOOD, BAD, OFF, OF_VIP)
+HANDOVER_SECONDS: Final = 15.0
+"""How long a default check's last failure waits for a node that takes the checking over. That node may have no check to run."""
+
+_OF_DEFAULT: Final = (UNHEALTHY, GOOD, BAD)
+_INDEXED: Final = (UNHEALTHY, BAD, OF_VIP)
+_DISPENSABLE: Final = (GOOD, OFF)
+_COPY: Final = "-default/"
+_REASON_MAX_BYTES: Final = 200
+_PATH_MAX: Final = 100
+_NAMED: Final = re.compile(rf"\[(?:tcp|http:(/[!-~]{{0,{_PATH_MAX}}}))\] ")
 
 Pair = tuple[VIPKey, BackendKey]
+Fault = tuple[NodeId, str, str]
+"""The owner of a rejected entry, its key, and the reason."""
+_Said = dict[NodeId, bytes]
+"""Results by node: empty for a pass, and else the reason."""
 
 
 class VIPVerdict(NamedTuple):
@@ -49,97 +86,304 @@ class VIPVerdict(NamedTuple):
 _NOTHING: Final = VIPVerdict()
 
 
-class Verdicts:
-    """The verdicts for one table. ``me`` is None without a cluster.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Nodes:
+    """Who may publish results. The defaults are for a host without a cluster.
 
     Attributes:
-        current: The result of the last :meth:`decide`. The default check does not count for a backend that is in it.
-        awaited: Those of its backends that have a check, but no verdict yet.
-        delegated: The backends that their own hosts check.
-        repeated: The VIPs of absent nodes whose claims this node publishes.
+        addresses: Those of all members, this node included.
+        live: Those of the other members that are alive.
+        copiers: By VIP, the nodes that publish an absent node's claim on it.
     """
 
-    def __init__(self, table: DesiredTable, me: NodeId | None = None) -> None:
+    addresses: Mapping[NodeId, Collection[str]] = field(default_factory=dict)
+    live: Mapping[NodeId, Collection[str]] = field(default_factory=dict)
+    copiers: Mapping[VIPKey, Collection[NodeId]] = field(default_factory=dict)
+
+
+class Verdicts:
+    """The verdicts for one table, as of the last :meth:`decide`. ``store`` is None without a cluster.
+
+    Attributes:
+        current: Those of checks that belong to one VIP. The default check does not count for a backend that is in it.
+        awaited: Those of its backends that have a check, but no verdict yet.
+        delegated: Those that their own hosts check.
+        failures: Those of default checks that fail.
+        copies: The entries by which this node repeats the results of absent nodes.
+        faults: The rejected entries.
+        again_at: When to decide again without any news.
+    """
+
+    def __init__(self, table: DesiredTable, store: StoreReader | None = None) -> None:
         self.current: dict[Pair, VIPVerdict] = {}
         self.awaited: set[Pair] = set()
         self.delegated: frozenset[Pair] = frozenset()
-        self.repeated: frozenset[VIPKey] = frozenset()
-        self._table, self._me = table, me
-        self._published: dict[tuple[str, BackendKey], dict[NodeId, bytes]] = {}
+        self.failures: dict[Pair, VIPVerdict] = {}
+        self.copies: dict[str, bytes] = {}
+        self.faults: list[Fault] = []
+        self.again_at = inf
+        self._table, self._store = table, store
+        self._me = None if store is None else store.me
+        self._nodes = Nodes()
+        self._claimants = table.claimants
+        self._published: dict[str, tuple[str, BackendKey | None, _Said]] = {}
+        """By key: the part before the backend, the backend, and the values."""
+        self._kept_until: dict[Pair, float] = {}
+        """The failures whose nodes are away. The others end with their entries."""
 
-    def read(self, entries: Iterable[tuple[str, NodeId, bytes]]) -> None:
-        """Take the entries of all nodes under :data:`PREFIX`. Malformed ones are skipped."""
-        self._published = {}
-        for key, owner, value in entries:
-            vip = key.removeprefix(PREFIX).partition("/")[0]
-            if (backend := backend_in_key(key, f"{PREFIX}{vip}/")) is not None:
-                self._published.setdefault((vip, backend), {})[owner] = value[:REASON_MAX_BYTES]
+    # Reading
 
-    def decide(self, own: Mapping[Pair, Health], live: Mapping[NodeId, Collection[str]]) -> None:
-        """Update the attributes.
+    def update(self, changes: Changes) -> None:
+        """Read the entries that have changed."""
+        assert self._store is not None, "without a cluster nothing is published"
+        keys = {key for key in changes.own if key.startswith(_INDEXED)}
+        if changes.everything:
+            keys = {*self._published, *(entry.key for prefix in _INDEXED for entry in self._store.entries(prefix))}
+        for key in keys:
+            said = {node: value[:_REASON_MAX_BYTES] for node, value in self._store.get_all(key).items()}
+            if said:
+                self._published[key] = *_parse(key), said
+            else:
+                self._published.pop(key, None)
 
-        Args:
-            own: The results of this node's checks.
-            live: The addresses of the other members that are alive.
-        """
-        table, before = self._table, self.current
+    def _values(self, key: str) -> _Said:
+        return {} if self._store is None else self._store.get_all(key)
+
+    def _stored(self, keys: Iterable[str]) -> dict[str, bytes]:
+        """Those of these entries that this node has published, perhaps before a restart."""
+        return {key: value for key in keys for node, value in self._values(key).items() if node == self._me}
+
+    def own_entries(self, backend: BackendKey) -> dict[str, bytes]:
+        """What this node has published of a backend's default check."""
+        return self._stored(f"{prefix}{backend}" for prefix in _OF_DEFAULT)
+
+    def is_checked_elsewhere(self, backend: BackendKey, *, has_daemon: bool) -> bool:
+        """Whether another node makes the default check of a backend. ``has_daemon`` is about the backend's host."""
+        if has_daemon:
+            return not self._values(f"{OFF}{backend}")  # it does not publish that a check passes
+        return any(self._values(f"{prefix}{backend}") for prefix in _OF_DEFAULT)
+
+    # Deciding
+
+    def decide(self, own: Mapping[Pair, Health], nodes: Nodes, now: float) -> None:
+        """Update the attributes. ``own`` has the results of this node's checks that belong to one VIP."""
+        self._nodes, self.faults, self.copies = nodes, [], {}
+        self._claimants = cache(self._table.claimants)  # a backend may serve thousands of VIPs
+        of_vips, of_defaults = self._accepted()
+        self._decide_own_checks(of_vips, own)
+        self._decide_default_checks(of_defaults, now)
+
+    def _accepted(self) -> tuple[dict[Pair, _Said], dict[Pair, _Said]]:
+        """The results that count: of the VIPs' own checks, and the failures of default checks."""
+        of_vips: dict[Pair, _Said] = {}
+        of_defaults: dict[Pair, _Said] = {}
+        speakers = cache(self._speakers)
+        for key, (prefix, backend, said) in self._published.items():
+            if backend is None:
+                self.faults += ((node, key, "it names no backend") for node in said if prefix == UNHEALTHY)
+            elif prefix.startswith(OF_VIP) and not prefix.endswith(_COPY):
+                for vip in self._table.vips_with(backend):
+                    if prefix != _prefix_of(vip):
+                        continue
+                    if counting := {node: value for node, value in said.items() if str(node) in speakers(vip)}:
+                        of_vips[vip, backend] = counting
+            else:
+                for vip, node in self._accusers(key, prefix, backend, said):
+                    of_defaults.setdefault((vip, backend), {})[node] = said[node] or b"it fails"
+        return of_vips, of_defaults
+
+    def _speakers(self, vip: VIPKey) -> set[str]:
+        """The nodes whose results of a VIP's own check count."""
+        nodes = {claim.node for claim in self._table.claims_on(vip)}
+        if self._is_orphaned(vip):
+            nodes.update(map(str, self._nodes.copiers.get(vip, ())))
+        return nodes
+
+    def _accusers(self, key: str, prefix: str, backend: BackendKey, nodes: Collection[NodeId]) -> list[tuple[VIPKey, NodeId]]:
+        """Those of the nodes whose failure of a default check counts, each with the VIPs that it counts for."""
+        if prefix == BAD:
+            claimants = self._claimants(backend)
+            return [(vip, node) for vip in claimants for node in nodes if str(node) in claimants[vip]]
+        if prefix == UNHEALTHY:
+            return [(vip, node) for node in nodes for vip in self._vips_on_host(key, backend, node)]
+        return [
+            (vip, node)
+            for vip in self._table.vips_with(backend)
+            if prefix == _prefix_of(vip, _COPY)
+            if not self._has_checker(vip, backend)
+            for node in nodes
+            if node in self._nodes.copiers.get(vip, ())
+        ]
+
+    def _vips_on_host(self, key: str, backend: BackendKey, node: NodeId) -> list[VIPKey]:
+        """The VIPs that have this backend on a node's host. Containers' addresses repeat across hosts."""
+        addresses, hosts = self._nodes.addresses.get(node, ()), self._table.placed(backend)
+        vips = [vip for vip, host in hosts.items() if host in addresses or backend.address in addresses]
+        if hosts and not vips:
+            self.faults.append((node, key, "it is not on a host of that node"))
+        return vips
+
+    def _decide_own_checks(self, published: Mapping[Pair, _Said], own: Mapping[Pair, Health]) -> None:
+        table, live = self._table, self._nodes.live
         kinds: dict[Pair, str] = {}
-        agents: dict[Pair, str] = {}
         for key in table.checked:
             for claim in table.claims_on(key):
                 if claim.check_kind is not None:
                     kinds.update(((key, backend.key), claim.check_kind) for backend in claim.vip.backends)
-        published = dict(self._of_claimants())
-        for key in {key for key, _ in published}:
-            agents.update(((key, backend.key), backend.agent) for backend in table.vips[key].backends)
-        self.current = {}
-        self.awaited = set()
+        repeated = {vip for vip, nodes in self._nodes.copiers.items() if self._me in nodes and self._is_orphaned(vip)}
+        before, self.current, self.awaited = self.current, {}, set()
         for pair in {*kinds, *published, *(pair for pair in own if pair[0] in table.vips_with(pair[1]))}:
             last = before.get(pair, _NOTHING)
-            found = _of_health(own.get(pair)) or _of_nodes(published.get(pair, {}), live, last.node or self._me, self._me)
-            if found is None and kinds.get(pair):
-                found = last
-            self.current[pair] = found or _NOTHING
-            has_check = pair in own or kinds.get(pair)
-            if has_check and self.current[pair].verdict is Verdict.UNKNOWN:
-                self.awaited.add(pair)
-        self.delegated = frozenset(
-            pair
-            for pair, values in published.items()
-            if agents[pair] not in table.own_addresses  # two nodes on one host would leave it to each other
-            and any(agents[pair] in live.get(node, ()) for node in values)
-        )
+            found = _of_health(own.get(pair)) or self._weigh(published.get(pair, {}), last, live)
+            if found is None:
+                found = last if kinds.get(pair) else _NOTHING  # the claims say whether the check has ended
+            self.current[pair] = found
+            if found.verdict is Verdict.UNKNOWN:
+                if pair in own or kinds.get(pair):
+                    self.awaited.add(pair)
+            elif pair[0] in repeated:
+                self.copies[_key_of(pair)] = _encode(found.reason)
+        self.delegated = frozenset(pair for pair, said in published.items() if self._is_checked_by_host(pair, said))
 
-    def _of_claimants(self) -> Iterator[tuple[Pair, dict[NodeId, bytes]]]:
-        claimants: dict[VIPKey, set[str]] = {}
-        for (identity, backend), values in self._published.items():
-            for vip in self._table.vips_with(backend):
-                if _identity(vip) != identity:
+    def _is_checked_by_host(self, pair: Pair, nodes: Iterable[NodeId]) -> bool:
+        host = self._table.backend(*pair).agent
+        if host in self._table.own_addresses:
+            return False  # two nodes on one host would leave it to each other
+        return any(host in self._nodes.live.get(node, ()) for node in nodes)
+
+    def _decide_default_checks(self, published: Mapping[Pair, _Said], now: float) -> None:
+        live = {*self._nodes.live, self._me}  # this node's own results arrive through the store too
+        before, self.failures = self.failures, {}
+        kept_until, self._kept_until = self._kept_until, {}
+        for pair in dict.fromkeys(chain(published, before)):
+            if pair[0] not in self._table.vips_with(pair[1]):
+                continue
+            last = before.get(pair, _NOTHING)
+            found = self._weigh(self._with_passes(pair, published.get(pair, {}), live), last, live)
+            if found is not None and found.verdict is Verdict.GOOD:
+                continue
+            if not self._has_checker(*pair):
+                self._kept_until[pair] = inf
+                if self._me in self._nodes.copiers.get(pair[0], ()):
+                    self.copies[_key_of(pair, _COPY)] = _encode((found or last).reason)
+            elif found is None:
+                until = min(kept_until.get(pair, now), now + HANDOVER_SECONDS)
+                if until <= now:
                     continue
-                if self._is_orphaned(vip):
-                    yield (vip, backend), values
-                    continue
-                if vip not in claimants:
-                    claimants[vip] = {claim.node for claim in self._table.claims_on(vip)}
-                if counting := {node: value for node, value in values.items() if str(node) in claimants[vip]}:
-                    yield (vip, backend), counting
+                self._kept_until[pair] = until
+            elif (found.node or self._me) not in live:
+                self._kept_until[pair] = inf
+            self.failures[pair] = found or last
+        self.again_at = min(self._kept_until.values(), default=inf)
+
+    def _with_passes(self, pair: Pair, failures: _Said, live: Container[NodeId | None]) -> _Said:
+        """The failures of a default check, with the passes that may outweigh them."""
+        for node in failures:
+            if node in live and node in self._published.get(f"{UNHEALTHY}{pair[1]}", ("", None, {}))[2]:
+                return {node: failures[node]}  # the backend's own host knows best
+        passing = self._values(f"{GOOD}{pair[1]}")
+        claimants = self._claimants(pair[1])[pair[0]] if passing else frozenset()
+        return failures | {node: b"" for node in passing if str(node) in claimants}
+
+    def _weigh(self, said: _Said, last: VIPVerdict, live: Container[NodeId | None]) -> VIPVerdict | None:
+        """The result that counts among those of several nodes."""
+        if not said:
+            return None
+        recent = last.node or self._me
+        node = min(said, key=lambda node: (node not in live, node not in live and node != recent, bool(said[node]), node))
+        return VIPVerdict(Verdict.of(not said[node]), said[node].decode(errors="replace"), None if node == self._me else node)
 
     def _is_orphaned(self, vip: VIPKey) -> bool:
         return all(claim.is_orphan for claim in self._table.claims_on(vip))
 
-    def entries(self, own: Mapping[Pair, Health], undescribed: Container[VIPKey]) -> dict[str, bytes]:
-        """This node's entries. An old one stays until its check has decided, or while no source describes its VIP."""
+    def _has_checker(self, vip: VIPKey, backend: BackendKey) -> bool:
+        """Whether a node could make the default check of a backend: a claimant, or the daemon on its host."""
+        absent = {claim.node for claim in self._table.claims_on(vip) if claim.is_orphan}
+        if not absent:
+            return True
+        if not self._claimants(backend)[vip] <= absent:
+            return True
+        host = self._table.backend(vip, backend).agent
+        return any(host in addresses for addresses in (self._table.own_addresses, *self._nodes.live.values()))
+
+    def reports(self) -> dict[BackendTarget, str | None]:
+        """The failing default checks: "" for TCP, a path for HTTP, and None for one that this node cannot repeat."""
+        named = {pair: _NAMED.match(found.reason) for pair, found in self.failures.items()}
+        return {pair: None if name is None else name[1] or "" for pair, name in named.items()}
+
+    def reasons(self) -> dict[BackendKey, tuple[NodeId, str]]:
+        """A node on which the default check of a backend fails, and its reason."""
+        assert self._me is not None, "without a cluster nothing is published"
+        return {key: (found.node or self._me, _unnamed(found.reason)) for (_, key), found in self.failures.items()}
+
+    # Publishing
+
+    def entries_of_vips(self, own: Mapping[Pair, Health], undescribed: Container[VIPKey]) -> dict[str, bytes]:
+        """This node's entries for the checks that belong to one VIP. No source describes the VIPs in ``undescribed``."""
         entries: dict[str, bytes] = {}
-        for (vip, backend), last in self.current.items() if self.repeated else ():
-            if vip in self.repeated and self._is_orphaned(vip) and last.verdict is not Verdict.UNKNOWN:
-                entries[f"{PREFIX}{_identity(vip)}/{backend}"] = last.reason.encode()[:REASON_MAX_BYTES]
-        for pair in {*own, *(pair for pair, _ in self._of_claimants() if pair[0] in undescribed)}:
-            identity, found = _identity(pair[0]), _of_health(own.get(pair))
-            if found is not None:
-                entries[f"{PREFIX}{identity}/{pair[1]}"] = found.reason.encode()[:REASON_MAX_BYTES]
-            elif self._me in (values := self._published.get((identity, pair[1]), {})):
-                entries[f"{PREFIX}{identity}/{pair[1]}"] = values[self._me]
+        for pair in {*own, *(pair for pair in self.current if pair[0] in undescribed)}:
+            found = _of_health(own.get(pair))
+            entries |= self._stored([_key_of(pair)]) if found is None else {_key_of(pair): _encode(found.reason)}
         return entries
+
+    def entries_of_defaults(
+        self,
+        targets: Mapping[BackendKey, Target],
+        own: Mapping[BackendKey, Health],
+        *,
+        here: Container[BackendKey],
+        failing: Container[BackendKey],
+    ) -> dict[str, bytes]:
+        """This node's entries for its default checks. ``here`` are on its host; the failures of ``failing`` count."""
+        entries: dict[str, bytes] = {}
+        for backend, health in own.items():
+            if health.verdict is Verdict.GOOD:
+                if backend not in here:
+                    entries[f"{GOOD}{backend}"] = b""
+            elif backend in failing:
+                entries[f"{UNHEALTHY if backend in here else BAD}{backend}"] = _encode(_name(targets[backend]) + health.reason)
+            else:
+                entries |= self.own_entries(backend)
+        return entries
+
+
+def fitting(results: Mapping[str, bytes], room: int) -> tuple[Mapping[str, bytes], int]:
+    """As many results as there is room for, failures first, and the number of the others that nodes will miss.
+
+    They do not miss that a default check passes, because they use a backend unless they hear that it fails.
+    """
+    if len(results) <= room:
+        return results, 0
+    needed = [key for key in results if not key.startswith(_DISPENSABLE)]
+    needed.sort(key=lambda key: not results[key])
+    ranked = chain(needed, (key for key in results if key.startswith(_DISPENSABLE)))
+    return {key: results[key] for key in islice(ranked, room)}, max(0, len(needed) - room)
+
+
+def path_of(target: Target | None) -> str:
+    """The path of an HTTP check that a probe can repeat; empty for any other."""
+    check = None if target is None else target.check
+    if isinstance(check, HTTPCheck) and check == HTTPCheck(address=check.address, port=check.port, path=check.path):
+        return check.path
+    return ""
+
+
+def _name(target: Target) -> str:
+    if isinstance(target.check, TCPCheck):
+        return "[tcp] "
+    path = path_of(target)
+    if "?" in path:
+        return ""  # a query may hold a secret, so other nodes cannot repeat this check
+    return f"[http:{path}] " if 0 < len(path) <= _PATH_MAX else ""
+
+
+def _unnamed(reason: str) -> str:
+    name = _NAMED.match(reason)
+    return reason if name is None else reason[name.end() :]
+
+
+def _encode(reason: str) -> bytes:
+    return reason.encode()[:_REASON_MAX_BYTES]
 
 
 def _of_health(health: Health | None) -> VIPVerdict | None:
@@ -148,29 +392,25 @@ def _of_health(health: Health | None) -> VIPVerdict | None:
     return VIPVerdict(health.verdict, "" if health.healthy else health.reason or "it has not passed enough checks in a row")
 
 
-def _of_nodes(
-    values: Mapping[NodeId, bytes], live: Container[NodeId], last: NodeId | None, me: NodeId | None
-) -> VIPVerdict | None:
-    if not values:
-        return None
-    node = min(values, key=lambda node: (node not in live, node not in live and node != last, bool(values[node]), node))
-    return VIPVerdict(Verdict.of(not values[node]), values[node].decode(errors="replace"), None if node == me else node)
-
-
 @lru_cache(maxsize=1 << 14)
-def _identity(vip: VIPKey) -> str:
-    return blake2b(str(vip).encode(), digest_size=8).hexdigest()
+def _prefix_of(vip: VIPKey, ending: str = "/") -> str:
+    return OF_VIP + blake2b(str(vip).encode(), digest_size=8).hexdigest() + ending
 
 
-@lru_cache(maxsize=1 << 14)  # every refresh parses all keys
-def backend_in_key(key: str, prefix: str) -> BackendKey | None:
-    """The backend in the key of an entry with this prefix; None if the key is malformed."""
-    address, _, digits = key.removeprefix(prefix).rpartition(":")
+def _key_of(pair: Pair, ending: str = "/") -> str:
+    return f"{_prefix_of(pair[0], ending)}{pair[1]}"
+
+
+def _parse(key: str) -> tuple[str, BackendKey | None]:
+    """The part of a key before its backend, and the backend; None if that is malformed."""
+    *parts, rest = key.split("/", 1 if key.startswith(UNHEALTHY) else 2)
+    prefix = "/".join(parts) + "/"
+    address, _, digits = rest.rpartition(":")
     port = parse_digits(digits)
     if port is None:
-        return None
+        return prefix, None
     try:
         backend = Backend(address.strip("[]"), port).key
     except ValueError:
-        return None
-    return backend if f"{prefix}{backend}" == key else None  # canonical form only, so that a backend has one key
+        return prefix, None
+    return prefix, backend if str(backend) == rest else None  # canonical form only, so that a backend has one key

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from pyminuteman.controller.backends.reports import HealthReports
+from pyminuteman.controller.backends.verdicts import Fault
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
 from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import EntryFault, Faults
@@ -15,14 +15,14 @@ _OVERRIDE: Final = "mark"
 _HEALTH: Final = "health"
 
 
-def gather(claims: ClaimTable, overrides: Overrides, reports: HealthReports, unpublished: Mapping[str, str]) -> Faults:
+def gather(claims: ClaimTable, overrides: Overrides, health: Sequence[Fault], unpublished: Mapping[str, str]) -> Faults:
     """The current faults of all three kinds."""
     return Faults(
-        counts={_CLAIM: claims.faults_now, _OVERRIDE: overrides.malformed, _HEALTH: len(reports.faults)},
+        counts={_CLAIM: claims.faults_now, _OVERRIDE: overrides.malformed, _HEALTH: len(health)},
         shown=(
             *(EntryFault(_CLAIM, str(fault.owner), fault.key, fault.reason) for fault in claims.faults),
             *(EntryFault(_OVERRIDE, "", name, reason) for name, reason in overrides.faults),
-            *(EntryFault(_HEALTH, str(owner), key, reason) for owner, key, reason in reports.faults[:FAULTS_KEPT]),
+            *(EntryFault(_HEALTH, str(owner), key, reason) for owner, key, reason in health[:FAULTS_KEPT]),
         ),
         claims_total=claims.faults_total,
         unpublished=unpublished,

@@ -45,13 +45,13 @@ class Orphans:
     Attributes:
         kept: The orphans that are in the table.
         entries: Those of this node, to be published.
-        published_vips: The VIPs in those entries.
+        copiers: By VIP, the nodes that publish an orphan of it. This node is among them if its entries have one.
     """
 
     def __init__(self, store: StoreReader, claims: ClaimTable) -> None:
         self.kept: dict[_Id, Claim] = {}
         self.entries: dict[str, bytes] = {}
-        self.published_vips: frozenset[VIPKey] = frozenset()
+        self.copiers: dict[VIPKey, set[NodeId]] = {}
         self._store, self._claims = store, claims
         self._adopted: dict[_Id, Claim] = {}
         self._copies = ClaimTable()
@@ -136,17 +136,22 @@ class Orphans:
             self._silent_since.setdefault(identity, now - SILENT_SECONDS if is_stillborn else now)
         return now - self._silent_since.get(identity, now) < SILENT_SECONDS
 
-    def _publish(self, serving: Mapping[_Id, Claim], members: Collection[Member]) -> None:
+    def _publish(self, serving: Container[_Id], members: Collection[Member]) -> None:
         me = self._store.me
         is_first = sum(member.status is MemberStatus.ALIVE and member.record.id < me for member in members) < COPIES
         published = {}
-        for (owner, head), claim in serving.items():
+        self.copiers = {}
+        for (owner, head), claim in self.kept.items():
             publishers = self._store.get_all(f"{PREFIX}{owner}/{head}")
+            copiers = self.copiers.setdefault(claim.vip.key, set())
+            copiers.update(publishers.keys() - {me})
+            if (owner, head) not in serving:
+                continue
             if is_first or (me in publishers and sum(node < me for node in publishers) < COPIES):
                 published[owner, head] = claim
+                copiers.add(me)
         if published != self._published:
             self._published = published
-            self.published_vips = frozenset(claim.vip.key for claim in published.values())
             self.entries = {
                 f"{PREFIX}{owner}/{key}": value
                 for (owner, _), claim in published.items()
