@@ -26,8 +26,7 @@ _REMEDIES: Final = {
     RefusalReason.GUARDED_PORT: "Use another port, or take this one out of policy.guarded_ports",
     RefusalReason.BACKEND: "Add its network to the backend_networks of the source's [[policy.rule]]",
 }
-_ADD_NETWORK: Final = "Add its network to ipvs.managed"
-_OR_FLOAT: Final = "An address of the hosts' LAN belongs in host.floating instead, which takes effect when the daemon restarts"
+_OR_FLOAT: Final = "or a LAN address to host.floating"
 
 
 def explain_refusal(refusal: Refusal) -> str:
@@ -42,9 +41,7 @@ def _reason_and_remedy(refusal: Refusal) -> str:
         return f"{refusal.reason}{detail}. {_REMEDIES[refusal.reason]}"
     if refusal.detail == "allowed: none":  # as for labels by default, where ipvs.managed alone would not help
         return "that source may not choose addresses. Use a name, or add the network to the vip_networks of a [[policy.rule]]"
-    return (
-        f"its address is out of range{detail}. {_ADD_NETWORK} on every node, and to vip_networks if you set that. {_OR_FLOAT}"
-    )
+    return f"its address is out of range{detail}. Add its network to ipvs.managed and any vip_networks everywhere, {_OR_FLOAT}"
 
 
 def troubled_vips(observation: Observation) -> list[tuple[str, VIPKey, Resolution]]:
@@ -81,7 +78,7 @@ def of_claims(observation: Observation) -> Found:
         yield "refused", explain_refusal(first) + more
     yield from rest("refused", len(alike), "kinds of claims are refused; see 'minuteman backends'")
     if unmanaged := observation.unmanaged:
-        text = f"the policy allows {abbreviate(unmanaged)}, but this host does not serve that. {_ADD_NETWORK}. {_OR_FLOAT}"
+        text = f"the policy allows {abbreviate(unmanaged)}, but this host does not serve that. Add its network to ipvs.managed, {_OR_FLOAT}"
         yield "unmanaged", text
     if conflicts := observation.desired.conflicts:
         more = f", and there are {len(conflicts) - 1:,} more conflicts" if len(conflicts) > 1 else ""
