@@ -166,3 +166,9 @@ def test_the_port_of_a_default_check_is_not_looked_for_on_the_host_of_a_containe
     assert [places[one.key] for one in servers] == [f"{HERE}:9000", "[fd00::1]:9000"]
     assert all(isinstance(steering.check_of(vip.key, one).check, Forbidden) for one in there)
     assert steering.check_of(WEB, servers[0]) == steering.check_of(vip.key, servers[0])
+
+
+@pytest.mark.parametrize(("default", "measured"), [("syn", {key(1).address: 0.25}), ("http:/ready", {})])
+def test_only_a_check_that_connects_and_passes_measures_a_round_trip(default, measured) -> None:
+    steering = Watcher(web(2), default=default).steering
+    assert steering.round_trips({key(1): replace(PASSES, took_seconds=0.25), key(2): FAILS}) == measured
