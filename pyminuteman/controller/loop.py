@@ -28,6 +28,7 @@ from pyminuteman.controller.backends import verdicts
 from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.reachability import addresses_of
+from pyminuteman.controller.backends.signs_of_life import OpenConnections
 from pyminuteman.controller.backends.steering import CheckKey, KernelTable
 from pyminuteman.controller.change_events import ChangeEvents
 from pyminuteman.controller.claims.entries import PREFIXES
@@ -232,6 +233,8 @@ class NodeRunner:
             nursery.start_soon(self.change_events.run)
             nursery.start_soon(self._watch_health)
             nursery.start_soon(self.prober.run)
+            open_connections = OpenConnections(self.prober.states)
+            nursery.start_soon(open_connections.watch, self.reconcilers[""].statistics, self.prober.decide_again)
             with trio.move_on_after(_SETTLE_SECONDS):
                 await self.store.wait_ready()
             nursery.start_soon(self._watch_store)

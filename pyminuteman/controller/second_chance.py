@@ -114,9 +114,8 @@ class SecondChance:
 
     def follow(self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool) -> None:
         """Note a state that the kernel and the host have. ``audit`` also restores rules that another program has removed."""
-        self._flows.follow(state, served)
-        if self._flows.stale:
-            self._flows_changed.set()
+        self._flows.follow(state, served, trio.current_time())
+        self._find_stale_flows()
         chances = self._chances
         before, after = map(_with_second_chance, differing(chances.resolutions, state.resolutions))
         if audit or before != after or served is not self._served:
@@ -222,6 +221,7 @@ class SecondChance:
         return self._chances.refused(attempt, packet, trio.current_time(), is_icmp=is_icmp)
 
     def _settle(self) -> None:
+        self._find_stale_flows()
         if self._listener is not None:
             for packet, passes in self._chances.settle(trio.current_time()):
                 self._listener.decide(packet, passes=passes)
@@ -248,6 +248,11 @@ class SecondChance:
             self._chances.untold.clear()
 
     # Conntrack
+
+    def _find_stale_flows(self) -> None:
+        self._flows.confirm(self._prober.states.has_met_failure, trio.current_time())
+        if self._flows.stale:
+            self._flows_changed.set()
 
     async def _delete_stale_flows(self) -> NoReturn:
         while True:

@@ -31,10 +31,18 @@ def delete_flows(
             stale = [
                 flow for flow in flows if flow.protocol == protocol and not (unanswered and flow.has_reply) and is_stale(flow)
             ]
-            for flow in stale:
-                with suppress(FileNotFoundError):  # it has ended meanwhile
-                    netlink.ask(netfilter, nfnetlink.delete_flow(flow))
+            return [flow for flow in stale if _delete(netfilter, flow, unanswered=unanswered)]
     except OSError as error:
         reason = f"its entries cannot be deleted, so some flows stay with a backend that is out: {error.strerror or error}"
         raise HostSetupError("conntrack", reason, "modprobe nf_conntrack_netlink") from error
-    return stale
+
+
+def _delete(netfilter: socket.socket, flow: Flow, *, unanswered: bool) -> bool:
+    """Return False if the entry stays. The kernel cannot delete on a condition, so it is asked again at the last moment."""
+    with suppress(FileNotFoundError):  # it has ended meanwhile
+        for payload in netlink.ask(netfilter, nfnetlink.get_flow(flow)) if unanswered else ():
+            present = nfnetlink.flow_of(nfnetlink.attributes_of_message(payload))
+            if present is not None and present.has_reply:  # its handshake has completed since the listing
+                return False
+        netlink.ask(netfilter, nfnetlink.delete_flow(flow))
+    return True

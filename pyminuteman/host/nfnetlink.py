@@ -85,6 +85,12 @@ def list_flows(family: int, protocol: int, *, unanswered: bool) -> bytes:
     return request(CONNTRACK | _CT_GET, body, flags=DUMP, family=family)
 
 
+def get_flow(flow: Flow) -> bytes:
+    """Encode a request for the present state of an entry that :func:`flow_of` has decoded."""
+    family = IPV6 if ":" in flow.target[0] else IPV4
+    return request(CONNTRACK | _CT_GET, flow.identity, flags=ACKNOWLEDGE, family=family)
+
+
 def delete_flow(flow: Flow) -> bytes:
     """Encode a request to delete an entry that :func:`flow_of` has decoded."""
     if not flow.identity:  # ctnetlink_del_conntrack takes a request without a tuple for one to flush the table

@@ -317,7 +317,7 @@ def _reasons_to_fail_open(vip: VIP, used: Sequence[Candidate], adjustments: Adju
 
 
 def _reason_of_server(vip: VIP, one: Candidate, adjustments: Adjustments) -> Reason:
-    if adjustments.fails(vip.key, one.backend):
+    if one.of_server is not Trouble.DOWN and adjustments.fails(vip.key, one.backend):
         return Reason.UNHEALTHY  # the operator's check explains more than a probe
     return _REASON_OF[one.of_server]
 
@@ -343,7 +343,7 @@ class _LeftOut:
         if has_role:
             detail = "it has another role"
         elif reason in {Reason.SUSPECT, Reason.DOWN}:
-            detail = backend.agent
+            detail = backend.agent or backend.address
         return Exclusion(vip.key, backend.key, is_held, reason, detail, is_cut, has_role)
 
     def _reason(self, one: Candidate) -> Reason:

@@ -36,11 +36,13 @@ class Network:
     """Runs probes as the prober does.
 
     Every place answers, unless ``answers`` has it, its address, or its path. An answer takes a millisecond, or what ``delays``
-    has for the place.
+    has for the place. ``acks`` has what a place answers to a bare ACK, if that differs. With ``is_unreachable``, the network
+    reports an error for a silent host.
     """
 
     def __init__(self, probes: Probes) -> None:
         self.now, self.answers, self.delays, self.probed = 100.0, {}, {}, []
+        self.acks, self.is_unreachable = {}, False
         self._probes, self._running = probes, []
 
     def step(self, until: float) -> bool:
@@ -56,8 +58,12 @@ class Network:
 
     def _begin(self, probe: Probe) -> None:
         result = self.answers.get(probe.place, self.answers.get(probe.place.address, self.answers.get(probe.path, PASSED)))
+        if probe.is_ack:
+            result = self.acks.get(probe.place, result)
         if probe.refusal_passes and result is REFUSED:
             result = PASSED
+        if probe.refusal_passes and result is SILENT and self.is_unreachable:
+            result = REFUSED
         delay = inf if result is SILENT else self.delays.get(probe.place, 0.001)
         if delay < probe.timeout_seconds:
             self._running.append((self.now + delay, self._probes.record, probe, result))

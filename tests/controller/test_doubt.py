@@ -173,7 +173,7 @@ def test_the_overload_of_its_siblings_explains_a_first_silence_but_not_for_ever(
 
 def test_overload_explains_the_timeouts_of_a_check_and_a_report() -> None:
     host = Host(web(**STRICT))
-    lapse(host, 1, 2, 3)
+    lapse(host, 1, 2, 3, 4)
     host.answers = {key(1): SILENT, key(2): SILENT}
     timing_out = replace(bad(SILENT, has_passed=True), since=host.now)
     host.knows(checks={key(1): timing_out}, only_connects=lambda _: True, reports={(None, key(2)): ""})
@@ -186,6 +186,16 @@ def test_a_backend_that_dies_during_an_overload_still_goes_out() -> None:
     host.fails(SILENT, 1)
     host.run(12)
     assert host.out() == {1: "ejected"}
+
+
+@pytest.mark.parametrize("flaps", [1, 2, 5])
+def test_backends_that_flap_and_then_die_go_out_beside_one_that_answers_well(flaps) -> None:
+    host = Host(web(3))
+    for _ in range(flaps):
+        lapse(host, 1, 2)
+    host.fails(SILENT, 1, 2)
+    host.run(5)
+    stays(host, {1: 0, 2: 0, 3: 1}, 30)
 
 
 def test_one_overloaded_backend_is_passed_over_while_it_is_silent() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.hosts import Gossip
-from pyminuteman.controller.backends.probes import FLAP_SECONDS
+from pyminuteman.controller.backends.records import FLAP_SECONDS
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ForwardingMethod, Protocol

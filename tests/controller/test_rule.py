@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 import pytest
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.hosts import Gossip, host_reach
-from pyminuteman.controller.backends.probes import BackendProbes
-from pyminuteman.controller.backends.rule import is_about_the_backend, trouble_of_failure
+from pyminuteman.controller.backends.records import BackendProbes
+from pyminuteman.controller.backends.rule import Evidence, Siblings, grade, is_about_the_backend
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.resolution import Reach
 from tests.controller.backends import FAILED, REFUSED, SILENT, key
@@ -47,11 +49,18 @@ def test_hosts(gossip, probe, has_lasted, reach) -> None:
         ({"silent_seconds": 60}, {"siblings": BAD, "before": Trouble.EJECTED}, Trouble.EJECTED),
         ({"silent_seconds": 19, "lapses": 2}, {}, Trouble.OVERLOADED),
         ({"silent_seconds": 20, "lapses": 2}, {}, Trouble.EJECTED),
+        ({"silent_seconds": 2, "lapses": 2}, {"well": True}, Trouble.OVERLOADED),
+        ({"silent_seconds": 3, "lapses": 2}, {"well": True}, Trouble.SILENT),
+        ({"silent_seconds": 3}, {"is_host_dead": True}, Trouble.DOWN),
     ],
 )
 def test_backends(seen, context, trouble) -> None:
     probes = BackendProbes(place=key(1), **{"result": SILENT, **seen})
-    assert trouble_of_failure(probes, **{"check": UNKNOWN, "siblings": GOOD, "before": Trouble.NONE, **context}) is trouble
+    others = {name: value for name, value in context.items() if name not in {"siblings", "well"}}
+    siblings = Siblings(context.get("siblings", GOOD), context.get("well", False))
+    before = asdict(probes)
+    assert grade(Evidence(probes=probes, siblings=siblings, **others)).trouble is trouble
+    assert asdict(probes) == before
 
 
 @pytest.mark.parametrize(

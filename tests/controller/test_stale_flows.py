@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from pyminuteman.addresses import IPV4
+from pyminuteman.controller.backends.hosts import Gossip
 from pyminuteman.controller.kernel.stale_flows import FlowChanges
 from pyminuteman.host.nfnetlink import Flow
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Adjustments
-from tests.controller.backends import REFUSED, Host, key, web
+from tests.controller.backends import REFUSED, SILENT, Host, key, web
 
 VIP, CLIENT, ONE, TWO = ("11.0.0.1", 80), ("10.9.9.9", 1000), ("10.0.0.1", 80), ("10.0.0.2", 80)
 
 
 def stale(changes: FlowChanges, host: Host, *, is_served: bool = True):
     changes.stale = {}
-    changes.follow(host.state, frozenset(service.key for service in host.state.services if is_served))
+    changes.follow(host.state, frozenset(service.key for service in host.state.services if is_served), host.now)
+    changes.confirm(host.states.has_met_failure, host.now)
     return changes.stale
 
 
@@ -31,6 +33,34 @@ def test_connections_that_wait_for_a_failed_backend_are_stale_once() -> None:
     host.knows(operator=Adjustments())
     assert stale(changes, host) == {}
     assert stale(FlowChanges(), host, is_served=False) == {}, "the service is another program's"
+
+
+def test_a_doubt_or_a_failed_page_deletes_nothing_while_the_backend_answers() -> None:
+    changes, host = FlowChanges(), Host(web())
+    host.delays = {key(1, 61420): 0.06}
+    host.hears(Gossip.SUSPECTED, 1)
+    host.knows(reports={(None, key(2)): None})
+    assert host.out() == {1: "suspect", 2: "unhealthy"}
+    for _ in range(60):
+        assert stale(changes, host) == {}
+        host.run(0.1)
+    host.fails(REFUSED, 2)
+    host.run(1)
+    assert stale(changes, host) == {}, "whoever waited for it has long had an answer"
+
+
+def test_the_first_probe_that_a_suspected_host_misses_frees_the_waiting_connections() -> None:
+    changes, host = FlowChanges(), Host(web())
+    host.answers |= {"10.0.0.1": SILENT, "10.0.0.2": SILENT}
+    host.hears(Gossip.SUSPECTED, 1)
+    assert stale(changes, host) == {}
+    host.run(0.1)
+    host.hears(Gossip.SUSPECTED, 2)
+    assert stale(changes, host) == {}
+    for _ in range(2):  # the second host is confirmed before the first one's entries are deleted
+        host.run(0.11)
+        changes.confirm(host.states.has_met_failure, host.now)
+    assert changes.stale[IPV4, Protocol.TCP].services == {VIP: {ONE, TWO}}
 
 
 def test_flows_from_before_a_udp_service_are_stale_once_it_is_served() -> None:

@@ -6,11 +6,13 @@ import contextlib
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from pyminuteman.controller.backends.records import DEAD_SECONDS
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
@@ -97,6 +99,27 @@ def test_the_clients_of_a_dead_host_are_reset(tmp_path: Path, stack: contextlib.
     first, second = site.connect()
     site.cluster.panic([FIRST])
     expect_resets(first)
+    expect_answers(second)
+
+
+def test_a_host_without_a_daemon_loses_its_clients_when_it_dies_and_not_before(
+    tmp_path: Path, stack: contextlib.ExitStack
+) -> None:
+    site = Site(tmp_path, stack, {})
+    site.describe(FIRST, SECOND)
+    site.cluster.start([HOST])
+    first, second = site.connect()
+
+    # To a probe, this is a full queue behind a firewall. The idle connections show nothing, so only an ACK gets an answer.
+    with contextlib.ExitStack() as rules:
+        for version in VIPS:
+            rules.enter_context(site.host.firewall(FIRST, version, "INPUT -p tcp --syn -j DROP"))
+        until(lambda: site.cluster.log(HOST).count("takes no new connections") >= len(VIPS), "it is out")
+        time.sleep(DEAD_SECONDS + 4)
+        expect_answers(first)
+
+        site.cluster.namespaces.take_down([FIRST])
+        expect_resets(first)
     expect_answers(second)
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import hosts, probes
+from pyminuteman.controller.backends import hosts, probes, rule
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import Steering
 from pyminuteman.controller.claims.entries import ClaimTable
@@ -69,7 +69,7 @@ FAULTS: dict[str, tuple[object, str, object, int]] = {
     "a pause cuts connections": (probes, "DEAD_SECONDS", 1.0, 1),
     "a backend returns with its host": (BackendStates, "doubt", lambda *_: None, 4),
     "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 6),
-    "another node's report is a verdict": (BackendStates, "_grade_report", lambda *_: Trouble.UNHEALTHY, 6),
+    "another node's report is a verdict": (rule, "_of_report", lambda *_: Trouble.UNHEALTHY, 6),
     "a VIP dies with its claimant": (Orphans, "adopt", lambda *_: None, 147),
     "a loss is never held back": (Shrinkage, "exceeds", lambda *_: False, 6),
     "what was held back goes when half of it returns": (held_back, "QUIET_SECONDS", 0.0, 6),

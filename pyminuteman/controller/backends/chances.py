@@ -177,7 +177,7 @@ class Chances:
             return
         if key not in self._roll_calls:
             by_host = {
-                backend.agent: backend
+                backend.agent or backend.address: backend
                 for backend in states.usable(vip, attempt.server[0])
                 if backend.agent not in states.table.own_addresses and states.table.takes_connections(key, backend.key)
             }

@@ -1,17 +1,22 @@
 """Decides which hosts of backends are reachable. Pure.
 
 Gossip is an early warning. What this host sees for itself has the last word for this host's kernel.
+
+A host without a daemon is probed only while clients have open connections to backends on it that are out. That can only show it
+to be dead, so that those clients get a reset. Which backends take connections is decided by the probes of the backends.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from enum import IntEnum
 from math import inf
 from typing import NamedTuple
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.probes import DEAD_SECONDS, HostProbes, Probes
+from pyminuteman.addresses import GOSSIP_PORT
+from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends.records import DEAD_SECONDS, HostProbes
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey
@@ -61,8 +66,10 @@ class HostStates:
         silent: Those of them that have ignored this host's own probe, or have shut down.
         returned: The hosts that were silent, and have just become reachable.
         dead: The backends that dead hosts have, or had when they fell silent.
+        dead_without_daemon: Those of them whose host has no daemon.
         unattended: Hosts that have long answered without their daemon, so that nobody there checks their backends.
         again_at: When to decide again without any news.
+        waited_for: Set by the caller: the backends that are out and have open connections, if their host has no daemon.
     """
 
     def __init__(self, table: DesiredTable, probes: Probes) -> None:
@@ -70,6 +77,8 @@ class HostStates:
         self.silent: set[str] = set()
         self.returned: set[str] = set()
         self.dead: frozenset[BackendKey] = frozenset()
+        self.dead_without_daemon: frozenset[BackendKey] = frozenset()
+        self.waited_for: frozenset[BackendKey] = frozenset()
         self.unattended: frozenset[str] = frozenset()
         self.again_at = inf
         self._table = table
@@ -92,8 +101,22 @@ class HostStates:
                 self.silent.add(address)  # after even the quickest reboot, its servers must show that they have started
             if reach is not Reach.UP:
                 self.reach[address] = reach
-        self._probes.hosts = probed
         self._sum_up(probed)
+        self._probes.keep_hosts(probed.keys() | self._decide_without_daemon(news, now))
+
+    def _decide_without_daemon(self, members: Container[str], now: float) -> set[str]:
+        """Return the hosts that are probed. One that is dead has no connections any more, and is probed until it is back."""
+        by_host: dict[str, list[BackendKey]] = {}
+        for key in sorted(self.waited_for | self.dead_without_daemon):
+            if key.address not in members and self._table.vips_with(key):
+                by_host.setdefault(key.address, []).append(key)
+        dead: list[BackendKey] = []
+        for address, keys in by_host.items():
+            if self._probes.host(BackendKey(address, GOSSIP_PORT), keys, now, has_daemon=False).is_dead:
+                dead += keys
+        self.dead_without_daemon = frozenset(dead)
+        self.dead |= self.dead_without_daemon
+        return set(by_host)
 
     def _sum_up(self, probed: Mapping[str, HostProbes]) -> None:
         self.returned = self.silent - self.reach.keys()
@@ -103,7 +126,7 @@ class HostStates:
         for address, probes in probed.items():
             if probes.verdict is Verdict.BAD:
                 self.silent.add(address)
-            if probes.verdict is Verdict.BAD and probes.has_lasted:
+            if probes.is_dead:
                 dead |= probes.seen
             if probes.verdict is Verdict.GOOD and probes.has_lasted:
                 unattended.add(address)
@@ -112,9 +135,7 @@ class HostStates:
 
     def _probe(self, daemon: BackendKey, now: float) -> HostProbes:
         placed = list(self._table.backends_on(daemon.address))
-        probes = self._probes.host(daemon, _probeable(placed), now)
-        probes.seen.update(backend.key for _, backend in placed)
-        return probes
+        return self._probes.host(daemon, _probeable(placed), now, seen=(backend.key for _, backend in placed))
 
     def _has_or_had_backends(self, address: str, now: float) -> bool:
         if address in self._table.agents:

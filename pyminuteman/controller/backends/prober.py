@@ -11,6 +11,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman.controller.backends.probes import Probe, Probes
+from pyminuteman.controller.backends.signs_of_life import SignOfLife
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.attempts import Attempt, timed_out
 from pyminuteman.health.checks import Check, HTTPCheck, TCPCheck
@@ -28,6 +29,8 @@ _LISTENING_MAX: Final = 256
 def check_of(probe: Probe) -> Check:
     """The check that makes a probe."""
     address, port = probe.place.address, probe.place.port
+    if probe.asks_for_any_sign:
+        return SignOfLife(address, port, probe.is_ack)
     if probe.path:
         return HTTPCheck(address=address, port=port, path=probe.path)
     return TCPCheck(address, port, probe.refusal_passes, half_open=True)
@@ -63,6 +66,10 @@ class Prober:
     def wake(self) -> None:
         """Follow the schedule, which may have changed."""
         self._runner.wake(self._due())
+
+    def decide_again(self) -> None:
+        """Tell the listeners of news that no probe has brought."""
+        self._tell(is_news=True)
 
     async def run(self) -> NoReturn:
         """Probe until cancelled."""

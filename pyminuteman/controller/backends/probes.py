@@ -9,14 +9,15 @@ A probe is the beginning of one TCP connection. Times are seconds of a monotonic
 4. A silence that ends soon is a *lapse*. An overloaded server has many and a dead one has none, so after a lapse it takes
    longer until a silence is believed. But one silent probe then steers connections away, if a client's packet was lost too.
 5. A backend that returns from a short silence must answer for a while. So must one that fails again within
-   :data:`FLAP_SECONDS` of its return, and that while doubles each time.
+   ``FLAP_SECONDS`` of its return, and that while doubles each time.
 6. A host is probed at its daemon's port and, if that is silent, at one backend. A refusal is an answer.
+7. On a host without a daemon, a full queue must not pass for death. So every other probe of its backend is a bare ACK, which a
+   kernel refuses however full its queues are. A packet on an open connection is an answer too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
@@ -24,22 +25,17 @@ from random import Random
 from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.controller.backends.records import DEAD_SECONDS, FLAP_SECONDS, BackendProbes, HostProbes, Scheduled
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.results import Result
 from pyminuteman.vips.model import BackendKey
 
-DEAD_SECONDS: Final = 10.0
-"""Silence of this length is proof. It is longer than a paused machine or a flapping link is away."""
 QUICK_SECONDS: Final = 0.2
 """The least timeout of a probe. Hosts within a site answer in milliseconds."""
 LISTEN_SECONDS: Final = 3.0
 """How long after its start a probe's answer still counts."""
-FLAP_SECONDS: Final = 120.0
 UNATTENDED_SECONDS: Final = 60.0
 """A host that answers for this long without its daemon is like one that never had one."""
-_LASTING_SECONDS: Final = (3.0, 10.0, 20.0)
-"""How long a silence must last to be believed, by the number of lapses. A server with 40 % too many clients drops about four of
-five SYNs, since those clients repeat theirs. So it often misses a dozen probes in a row, and practically never eighty."""
 _STRAIN_SECONDS: Final = 15.0
 """Lapses are forgotten after this long without another."""
 _REPEATED_SYN_SECONDS: Final = 0.9
@@ -48,112 +44,12 @@ _EAGER_SECONDS: Final = 0.05
 _WATCH_SECONDS: Final = 2.0
 _HOST_SECONDS: Final = 1.0
 _BACKOFF_MIN_SECONDS, _BACKOFF_MAX_SECONDS = 0.5, 8.0
-_PROBATION_MAX_SECONDS: Final = 60.0
 _DEAD_ROUNDS: Final = 5
 """Silent rounds that a dead host takes too, so that a pause of this process does not count towards the time."""
 
 
-@dataclass(slots=True, eq=False)
-class _Scheduled:
-    due: float = inf
-    is_running: bool = False
-    checked_at: float = -inf
-    answered_at: float = -inf
-    """When it last answered, even if with a refusal."""
-    since: float = -inf
-    """When it last changed between working and failing."""
-    is_repeating: bool = False
-    """Whether the last probe was silent, and this one decides."""
-    round_trip_seconds: float = 0.0
-    jitter: float = 1.0
-    """A number from 0 to 1 that is drawn with each result. It keeps the next probe from coming at a fixed time."""
-
-
-@dataclass(slots=True, eq=False, kw_only=True)
-class BackendProbes(_Scheduled):
-    """The probes of one backend.
-
-    Attributes:
-        place: Where this host's kernel sends its connections.
-        streak: The results in a row that passed, or that failed, like the last.
-        has_answered: Whether a probe has ever passed.
-        must_prove: Whether it is out until a probe passes.
-        is_watched: Whether it is probed regularly.
-        reported: The check that another node reports as failing: "" for TCP, or an HTTP path. Probes then make that check.
-        own_path: The HTTP path that it must pass while ``must_prove``, until ``own_path_until``.
-        silent_seconds: For how long probes have seen its present silence. Time in which this process stood still is left out.
-        has_strained_sibling: Whether another backend of one of its VIPs had lapses when this silence was still short.
-        returned_at: When it last passed a probe after a failure.
-        is_on_probation: Whether it answers, but not yet for long enough.
-        is_flap: Whether its present failure may count as a flap.
-    """
-
-    place: BackendKey
-    result: Result | None = None
-    reason: str = ""
-    streak: int = 0
-    has_answered: bool = False
-    must_prove: bool = False
-    is_watched: bool = False
-    is_asked_for: bool = False
-    reported: str | None = None
-    own_path: str = ""
-    own_path_until: float = -inf
-    silent_seconds: float = 0.0
-    has_strained_sibling: bool = False
-    lapses: int = 0
-    lapsed_at: float = -inf
-    returned_at: float = -inf
-    is_on_probation: bool = False
-    is_flap: bool = False
-    flaps: int = 0
-
-    @property
-    def fails(self) -> bool:
-        return self.result not in {None, Result.PASSED}
-
-    @property
-    def has_lasting_silence(self) -> bool:
-        """Whether it has been silent for longer than lost packets or its load can explain."""
-        lapses = max(self.lapses, self.has_strained_sibling)  # they share their clients, and so their load
-        return self.silent_seconds >= _LASTING_SECONDS[min(lapses, len(_LASTING_SECONDS) - 1)]
-
-    @property
-    def is_dead(self) -> bool:
-        return self.has_lasting_silence and self.silent_seconds >= DEAD_SECONDS
-
-    @property
-    def probation_ends_at(self) -> float:
-        if not self.flaps:
-            return -inf
-        return self.returned_at + min(_PROBATION_MAX_SECONDS, 2.0 ** min(self.flaps, 8))
-
-    def is_idle(self, now: float) -> bool:
-        """Whether there is nothing left to do or to remember."""
-        return self.due == inf and not self.is_running and now - self.checked_at > FLAP_SECONDS
-
-
-@dataclass(slots=True, eq=False, kw_only=True)
-class HostProbes(_Scheduled):
-    """The probes of one host.
-
-    Attributes:
-        backends: Its TCP backends, of which each round tries one. The next is tried if that one is silent.
-        seen: All backends that it has had since the probing began.
-        has_lasted: Whether it has been silent for ``DEAD_SECONDS``, or has answered for :data:`UNATTENDED_SECONDS`.
-    """
-
-    daemon: BackendKey
-    backends: Sequence[BackendKey] = ()
-    seen: set[BackendKey] = field(default_factory=set)
-    verdict: Verdict = Verdict.UNKNOWN
-    has_lasted: bool = False
-    silent_rounds: int = 0
-    turn: int = 0
-
-
 class Probe(NamedTuple):
-    """A probe to run: an HTTP request if it has a ``path``. For a host, a refusal passes."""
+    """A probe to run: an HTTP request if it has a ``path``, and else a SYN or an ACK. For a host, a refusal passes."""
 
     subject: BackendKey | str
     of: BackendProbes | HostProbes
@@ -161,6 +57,11 @@ class Probe(NamedTuple):
     began_at: float
     timeout_seconds: float
     path: str = ""
+    is_ack: bool = False
+
+    @property
+    def asks_for_any_sign(self) -> bool:
+        return isinstance(self.of, HostProbes) and not self.of.has_daemon
 
     @property
     def refusal_passes(self) -> bool:
@@ -176,7 +77,7 @@ _Queue = list[tuple[float, int, BackendKey | str]]
 
 
 class Probes:
-    """The schedule of all probes. The caller adds to ``backends`` and ``hosts`` through the methods, and deletes directly.
+    """The schedule of all probes. Others only read ``backends`` and ``hosts``.
 
     Attributes:
         policy: That of this node's checks, whose ``rise`` and timeout apply to probes that repeat a check.
@@ -195,12 +96,14 @@ class Probes:
 
     # Reasons to probe
 
-    def backend(self, key: BackendKey, place: BackendKey) -> BackendProbes:
-        """The probes of a backend; made if there are none."""
+    def backend(self, key: BackendKey, place: BackendKey, round_trip_seconds: float | None = None) -> BackendProbes:
+        """The probes of a backend; made if there are none. A check's round trip counts until a probe has measured one."""
         probes = self.backends.get(key)
         if probes is None:
             probes = self.backends[key] = BackendProbes(place=place)
         probes.place = place
+        if round_trip_seconds is not None and not probes.has_answered:
+            probes.round_trip_seconds = round_trip_seconds
         return probes
 
     def ask(self, key: BackendKey, at: float) -> None:
@@ -224,9 +127,11 @@ class Probes:
         probes.is_watched = is_watched
         probes.reported = reported
 
-    def doubt(self, key: BackendKey, now: float) -> None:
-        """Keep a known backend out until it passes a probe."""
+    def doubt(self, key: BackendKey, now: float, path: str = "") -> None:
+        """Keep a known backend out until it passes a probe, which asks for this HTTP path if there is one."""
         probes = self.backends[key]
+        probes.own_path = path
+        probes.own_path_until = inf
         probes.must_prove = True
         if not probes.fails:
             probes.result = None
@@ -243,15 +148,57 @@ class Probes:
             probes.checked_at = at
             self.ask(key, at)
 
-    def host(self, daemon: BackendKey, backends: Sequence[BackendKey], now: float) -> HostProbes:
-        """Keep probing a host, from now on if that is new."""
+    def limit_own_path(self, key: BackendKey, until: float) -> None:
+        """Let a probe without the HTTP path of :meth:`doubt` be enough from this time on."""
+        probes = self.backends[key]
+        probes.own_path_until = min(probes.own_path_until, until)
+
+    def share_strain(self, siblings: Collection[BackendKey]) -> None:
+        """Note that these known backends share their clients. If one has lapses, a fresh silence of another may be load too."""
+        records = [self.backends[key] for key in siblings]
+        if not any(probes.lapses for probes in records):
+            return
+        for probes in records:
+            if probes.result is Result.SILENT and not probes.has_lasting_silence:
+                probes.has_strained_sibling = True
+
+    def forgive(self, key: BackendKey) -> None:
+        """Forget the flaps of a known backend."""
+        self.backends[key].flaps = 0
+
+    def forget(self, key: BackendKey) -> None:
+        del self.backends[key]
+
+    def host(
+        self,
+        daemon: BackendKey,
+        backends: Sequence[BackendKey],
+        now: float,
+        *,
+        seen: Iterable[BackendKey] = (),
+        has_daemon: bool = True,
+    ) -> HostProbes:
+        """Keep probing a host, from now on if that is new. ``seen`` are all the backends that it has."""
         probes = self.hosts.get(daemon.address)
         if probes is None:
             probes = self.hosts[daemon.address] = HostProbes(daemon=daemon)
             self._schedule(daemon.address, probes, now)
         probes.daemon = daemon
         probes.backends = backends
+        probes.seen.update(seen)
+        probes.has_daemon = has_daemon
         return probes
+
+    def keep_hosts(self, addresses: Collection[str]) -> None:
+        """Stop probing all other hosts."""
+        self.hosts = {address: probes for address, probes in self.hosts.items() if address in addresses}
+
+    def note_packets(self, address: str, now: float) -> None:
+        """IPVS has counted packets from a host on open connections."""
+        probes = self.hosts.get(address)
+        # IPVS also counts the ICMP errors that say that the host is gone (handle_response_icmp in ip_vs_core.c).
+        if probes is not None and now - probes.unreachable_at > DEAD_SECONDS:
+            _record_host(probes, now, answered=True)
 
     # Running them
 
@@ -296,6 +243,8 @@ class Probes:
         if self._find(probe.subject) is not probes:
             return False
         if isinstance(probes, HostProbes):
+            if result is Result.REFUSED:  # its own refusals pass, so this one is the network's
+                probes.unreachable_at = now
             is_news = _record_host(probes, now, answered=result is Result.PASSED)
             pause = _host_pause_seconds(probes)
         else:
@@ -313,7 +262,7 @@ class Probes:
     def _find(self, subject: BackendKey | str) -> BackendProbes | HostProbes | None:
         return self.hosts.get(subject) if isinstance(subject, str) else self.backends.get(subject)
 
-    def _schedule(self, subject: BackendKey | str, probes: _Scheduled, at: float) -> None:
+    def _schedule(self, subject: BackendKey | str, probes: Scheduled, at: float) -> None:
         if probes.is_running or at >= probes.due:
             return
         probes.due = at
@@ -323,10 +272,7 @@ class Probes:
     def _probe(self, subject: BackendKey | str, probes: BackendProbes | HostProbes, now: float) -> Probe:
         timeout = max(QUICK_SECONDS, 2 * probes.round_trip_seconds)
         if isinstance(probes, HostProbes):
-            place = probes.daemon
-            if probes.is_repeating and probes.backends:  # a firewall may be hiding the daemon's port
-                place = probes.backends[probes.turn % len(probes.backends)]
-            return Probe(subject, probes, place, now, timeout)
+            return _probe_of_host(probes, now, timeout)
         path = probes.reported or ""
         if not path and probes.must_prove and now < probes.own_path_until:
             path = probes.own_path
@@ -370,6 +316,15 @@ class Probes:
         return inf
 
 
+def _probe_of_host(probes: HostProbes, now: float, timeout_seconds: float) -> Probe:
+    address = probes.daemon.address
+    if not probes.is_repeating or not probes.backends:
+        return Probe(address, probes, probes.daemon, now, timeout_seconds)
+    # A firewall may be hiding the daemon's port.
+    turn, is_ack = (probes.turn, 0) if probes.has_daemon else divmod(probes.turn, 2)
+    return Probe(address, probes, probes.backends[turn % len(probes.backends)], now, timeout_seconds, is_ack=bool(is_ack))
+
+
 def _may_be_a_lost_packet(probes: BackendProbes) -> bool:
     """Whether a silent probe must be repeated before it counts."""
     if probes.is_repeating or probes.fails:
@@ -389,7 +344,8 @@ def _pause_after_failure(probes: BackendProbes, now: float) -> float:
 
 def _outline(probes: BackendProbes) -> tuple[object, ...]:
     """What decisions depend on."""
-    return probes.result, probes.is_on_probation, bool(probes.lapses), probes.has_lasting_silence, probes.is_dead
+    silence = probes.has_missed_for_long, probes.has_lasting_silence, probes.is_dead
+    return probes.result, probes.is_on_probation, bool(probes.lapses), silence
 
 
 def _end_silence(probes: BackendProbes, probe: Probe, now: float, *, is_late: bool) -> None:
@@ -438,7 +394,7 @@ def _note_pass(probes: BackendProbes, now: float, *, is_late: bool) -> None:
 def _record_host(probes: HostProbes, now: float, *, answered: bool) -> bool:
     probes.is_repeating = not answered and not probes.is_repeating
     if probes.is_repeating:
-        return False
+        return probes.verdict is Verdict.UNKNOWN  # the connections that wait for it can be moved now
     before = probes.verdict, probes.has_lasted
     if probes.verdict is not Verdict.of(answered):
         probes.verdict = Verdict.of(answered)
@@ -457,6 +413,6 @@ def _record_host(probes: HostProbes, now: float, *, answered: bool) -> bool:
 def _host_pause_seconds(probes: HostProbes) -> float:
     if probes.is_repeating:
         return 0.0
-    if probes.verdict is Verdict.BAD and probes.has_lasted:
+    if probes.is_dead:
         return _WATCH_SECONDS
     return _HOST_SECONDS

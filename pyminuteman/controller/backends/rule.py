@@ -1,16 +1,140 @@
-"""Grades what is known of one backend as doubt or proof. Pure.
+"""Grades what is known of one backend as doubt or proof. All grading is here, and it changes no record. Pure.
 
-What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choice`.
+What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choice`. A new kind of evidence
+is a field of :class:`Evidence` and a function that grades it. The worst grade counts.
 
 A client's failing connection is no evidence. It only makes this host probe, so no client can get a good backend taken out.
 """
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.probes import BackendProbes
+from pyminuteman.controller.backends.records import BackendProbes
 from pyminuteman.health.results import Result
 from pyminuteman.vips.choice import Trouble
+
+
+class Siblings(NamedTuple):
+    """What is known of a VIP's other backends since some fell silent: whether any answers, and any that has no lapses."""
+
+    answer: Verdict = Verdict.UNKNOWN
+    answer_well: bool = False
+
+
+class Evidence(NamedTuple):
+    """All that is known of one backend behind one VIP.
+
+    Attributes:
+        is_routed: Whether its replies bypass this host. It may then listen on the VIP's address alone.
+        check: The verdict of the VIP's own check if ``has_own_check``, and otherwise that of this node's default check.
+        default_failure: How it fails this node's default check, if that is proof.
+        is_timing_out: Whether that check times out, and probes have yet to confirm it.
+        is_reported: Whether another node reports that it fails its default check.
+        rise: The probes in a row that refute such a report.
+        probes: This host's, if there are any.
+        is_host_silent: Whether its host has a daemon, and has ignored this host's probe.
+        is_host_dead: Whether its host has no daemon, and has shown no sign of life for ten seconds.
+        admission: The grade that it has while it waits for the first result of its check.
+        is_in_use: Whether it takes connections.
+        before: Its last grade.
+        was_unhealthy: Whether that grade said that it fails its health check.
+    """
+
+    is_tcp: bool = True
+    is_udp: bool = False
+    is_routed: bool = False
+    check: Verdict = Verdict.UNKNOWN
+    has_own_check: bool = False
+    default_failure: Result | None = None
+    is_timing_out: bool = False
+    is_reported: bool = False
+    rise: int = 1
+    probes: BackendProbes | None = None
+    siblings: Siblings = Siblings()
+    is_host_silent: bool = False
+    is_host_dead: bool = False
+    admission: Trouble = Trouble.NONE
+    is_in_use: bool = False
+    before: Trouble = Trouble.NONE
+    was_unhealthy: bool = False
+
+
+class Grade(NamedTuple):
+    """The worst that speaks against a backend, and whether it is proved to fail its health check."""
+
+    trouble: Trouble
+    is_unhealthy: bool
+
+
+def grade(evidence: Evidence) -> Grade:
+    """Grade a backend."""
+    of_checks, of_probes = _of_checks(evidence), _of_probes(evidence)
+    is_unhealthy = of_checks.is_proof or of_probes is Trouble.UNHEALTHY
+    if of_checks is Trouble.ACCUSED and of_probes is Trouble.SILENT:
+        of_probes = Trouble.NONE  # it is the same silence, and the check is the better explanation
+    return Grade(max(of_checks, of_probes, _of_host(evidence), evidence.admission), is_unhealthy)
+
+
+def _of_host(evidence: Evidence) -> Trouble:
+    """The states of members' hosts are weighed beside this grade. Only what they lack is here."""
+    if evidence.is_host_dead:
+        return Trouble.DOWN
+    if evidence.is_udp and evidence.is_host_silent:
+        return Trouble.SILENT  # it cannot be probed, so its flows move once this host has met its host's silence
+    return Trouble.NONE
+
+
+# Health checks
+
+
+def _of_checks(evidence: Evidence) -> Trouble:
+    if evidence.check is Verdict.GOOD:
+        return Trouble.NONE  # also against another node's report
+    if evidence.has_own_check:
+        return Trouble.UNHEALTHY if evidence.check is Verdict.BAD else Trouble.NONE
+    if evidence.is_tcp:
+        return _of_default_check(evidence)
+    return _of_report(evidence) if evidence.is_reported else Trouble.NONE  # our default check says nothing about UDP
+
+
+def _of_default_check(evidence: Evidence) -> Trouble:
+    if evidence.default_failure is Result.FAILED:
+        return Trouble.UNHEALTHY
+    if evidence.default_failure is not None:
+        return (
+            Trouble.EJECTED
+        )  # if all backends fail, one that refuses our check must not rank above one that refuses our probe
+    if evidence.is_reported:
+        return _of_report(evidence)
+    probes = evidence.probes
+    if evidence.is_timing_out and probes is not None and probes.fails and not probes.lapses:
+        return Trouble.ACCUSED
+    return Trouble.NONE
+
+
+def _of_report(evidence: Evidence) -> Trouble:
+    """Another node's check fails. The cause may be that node's own network, so this host repeats the check if it can."""
+    probes = evidence.probes
+    if probes is None or probes.reported is None:
+        return Trouble.UNHEALTHY  # it cannot
+    if not probes.fails and probes.streak >= evidence.rise:
+        return Trouble.NONE
+    if confirms(probes) or evidence.was_unhealthy:
+        return Trouble.UNHEALTHY
+    if not evidence.is_tcp:
+        return Trouble.UNHEALTHY  # flows cannot be steered without being moved
+    if probes.lapses:
+        return Trouble.NONE  # overload explains the report, and the probes are graded by themselves
+    return Trouble.ACCUSED
+
+
+def confirms(probes: BackendProbes) -> bool:
+    """Whether this host's probes confirm a failed check that may have been wrong."""
+    if probes.result is Result.SILENT:
+        return probes.has_lasting_silence
+    return probes.fails
 
 
 def is_about_the_backend(failure: Result | None, *, has_answered: bool, is_routed: bool, sibling_answers: bool) -> bool:
@@ -24,49 +148,29 @@ def is_about_the_backend(failure: Result | None, *, has_answered: bool, is_route
     return True
 
 
-def confirms(probes: BackendProbes) -> bool:
-    """Whether this host's probes confirm a failed check that may have been wrong."""
-    if probes.result is Result.SILENT:
-        return probes.has_lasting_silence
-    return probes.fails
+# Probes
 
 
-def trouble_of_failure(probes: BackendProbes, *, check: Verdict, siblings: Verdict, before: Trouble) -> Trouble:
-    """Grade a backend whose last probe failed. NONE if that does not count yet.
-
-    Args:
-        probes: Its probes.
-        check: The verdict of its health check.
-        siblings: Whether another backend of the VIP answers. It matters only if this one is silent.
-        before: Its last grade.
-    """
-    if probes.result is Result.REFUSED:
-        return Trouble.EJECTED
-    if probes.result is Result.FAILED:
-        return Trouble.UNHEALTHY
-    if _is_silence_proof(probes, check=check, siblings=siblings, before=before):
-        return Trouble.EJECTED
-    if siblings is Verdict.UNKNOWN and before < Trouble.FLAPPING:
-        return Trouble.NONE  # the fault may be on our side, and then the others are no better
-    if probes.lapses and not probes.has_lasting_silence:
-        return Trouble.OVERLOADED
-    return Trouble.SILENT
+def has_anything_to_grade(probes: BackendProbes) -> bool:
+    """Whether probes speak against a backend at all. Most do not, and need no grading."""
+    return probes.fails or _of_history(probes, is_in_use=False) is not Trouble.NONE
 
 
-def _is_silence_proof(probes: BackendProbes, *, check: Verdict, siblings: Verdict, before: Trouble) -> bool:
-    if not probes.is_dead:
-        return False
-    if check is Verdict.GOOD:
-        return False  # the operator's check says how much silence to tolerate
-    if before is Trouble.EJECTED:
-        return True
-    return is_about_the_backend(
-        Result.SILENT, has_answered=probes.has_answered, is_routed=False, sibling_answers=siblings is Verdict.GOOD
-    )
+def _of_probes(evidence: Evidence) -> Trouble:
+    probes = evidence.probes
+    if probes is None or not evidence.is_tcp:
+        return Trouble.NONE
+    of_history = _of_history(probes, is_in_use=evidence.is_in_use)
+    if not probes.fails:
+        return of_history
+    if not is_about_the_backend(
+        probes.result, has_answered=probes.has_answered, is_routed=evidence.is_routed, sibling_answers=True
+    ):
+        return Trouble.NONE  # it can never pass a probe, so it need not prove itself either
+    return max(of_history, _of_failure(probes, evidence))
 
 
-def trouble_of_history(probes: BackendProbes, *, is_in_use: bool) -> Trouble:
-    """Grade what a backend has done lately."""
+def _of_history(probes: BackendProbes, *, is_in_use: bool) -> Trouble:
     if probes.must_prove:
         return Trouble.UNPROVEN
     if probes.is_on_probation and not is_in_use:  # once it was needed and is back, taking it out again would be one more flap
@@ -74,3 +178,37 @@ def trouble_of_history(probes: BackendProbes, *, is_in_use: bool) -> Trouble:
     if probes.lapses:
         return Trouble.STRAINED
     return Trouble.NONE
+
+
+def _of_failure(probes: BackendProbes, evidence: Evidence) -> Trouble:
+    """Grade a backend whose last probe failed. NONE if that does not count yet."""
+    if probes.result is Result.REFUSED:
+        return Trouble.EJECTED
+    if probes.result is Result.FAILED:
+        return Trouble.UNHEALTHY
+    return _of_silence(probes, evidence)
+
+
+def _of_silence(probes: BackendProbes, evidence: Evidence) -> Trouble:
+    if _is_silence_proof(probes, evidence):
+        return Trouble.EJECTED
+    if evidence.siblings.answer is Verdict.UNKNOWN and evidence.before < Trouble.FLAPPING:
+        return Trouble.NONE  # the fault may be on our side, and then the others are no better
+    if probes.has_missed_for_long and evidence.siblings.answer_well:
+        return Trouble.SILENT  # load would strain that sibling too, so earlier lapses explain nothing
+    if probes.lapses and not probes.has_lasting_silence:
+        return Trouble.OVERLOADED
+    return Trouble.SILENT
+
+
+def _is_silence_proof(probes: BackendProbes, evidence: Evidence) -> bool:
+    if not probes.is_dead:
+        return False
+    if evidence.check is Verdict.GOOD:
+        return False  # the operator's check says how much silence to tolerate
+    if evidence.before >= Trouble.EJECTED:
+        return True
+    sibling_answers = evidence.siblings.answer is Verdict.GOOD
+    return is_about_the_backend(
+        Result.SILENT, has_answered=probes.has_answered, is_routed=False, sibling_answers=sibling_answers
+    )

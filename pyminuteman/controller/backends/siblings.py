@@ -7,7 +7,8 @@ from heapq import nsmallest
 from typing import Final
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.probes import BackendProbes, Probes
+from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends.records import BackendProbes
 from pyminuteman.health.results import Result
 from pyminuteman.vips.model import Backend, BackendKey
 

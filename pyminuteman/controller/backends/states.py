@@ -16,7 +16,8 @@ from typing import Final
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends import roles, rule, siblings
 from pyminuteman.controller.backends.hosts import Gossip, HostNews, HostStates
-from pyminuteman.controller.backends.probes import DEAD_SECONDS, BackendProbes, Probes
+from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends.records import DEAD_SECONDS, BackendProbes
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
@@ -33,6 +34,7 @@ _REFUSED_PAUSE_SECONDS, _SILENT_PAUSE_SECONDS = 0.1, 1.0
 _DAEMON_CHECKS_SECONDS: Final = 15.0
 """By this long after its return, a daemon has checked its own backends, and reported them."""
 _EJECTIONS: Final = frozenset({Trouble.OVERLOADED, Trouble.SILENT, Trouble.EJECTED})
+_NO_HANDSHAKE: Final = frozenset({Result.REFUSED, Result.SILENT})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,19 +111,14 @@ class BackendStates:
         unhealthy: set[Pair] = set()
         for vip_key, keys in self._troubled().items():
             vip = self.table.vips[vip_key]
-            of_probes = self._grade_probes(vip, keys, now)
+            of_siblings = self._follow_probes(vip, keys, now)
             for key in keys:
-                of_check = self._grade_check((vip_key, key))
-                of_probe = of_probes.get(key, Trouble.NONE)
-                if Trouble.UNHEALTHY in {of_check, of_probe} or of_check is Trouble.EJECTED:
-                    unhealthy.add((vip_key, key))
-                if of_check is Trouble.ACCUSED and of_probe is Trouble.SILENT:
-                    of_probe = Trouble.NONE  # it is the same silence, and the check is the better explanation
-                if trouble := max(of_check, of_probe, troubles.get((vip_key, key), Trouble.NONE)):
+                trouble, is_unhealthy = rule.grade(self._evidence(vip, key, of_siblings[":" in key.address]))
+                if trouble:
                     troubles[vip_key, key] = trouble
+                if is_unhealthy:
+                    unhealthy.add((vip_key, key))
         self._count_ejections(troubles, unhealthy)
-        for pair in self._flows_of_silent_hosts():
-            troubles.setdefault(pair, Trouble.SILENT)
         other_roles = roles.of_other_vips(known.of_vips, self.table) | set(filter(self._accepts_connections, self._standbys))
         self._last = replace(known.operator, unhealthy=frozenset(unhealthy), troubles=troubles, other_roles=other_roles)
         return self._last
@@ -139,13 +136,6 @@ class BackendStates:
             for vip, backend in self.table.backends_on(address):
                 if not self.table.takes_connections(vip.key, backend.key):
                     self.doubt(vip, backend, now)
-
-    def _flows_of_silent_hosts(self) -> Iterable[Pair]:
-        """UDP backends cannot be probed. Their flows move once this host has seen for itself that their host is silent."""
-        for address in self.hosts.silent:
-            for vip, backend in self.table.backends_on(address):
-                if vip.key.protocol is Protocol.UDP:
-                    yield vip.key, backend.key
 
     def _follow_reports(self) -> None:
         self._reports = {}
@@ -215,7 +205,7 @@ class BackendStates:
                 watched[backend.key] = check
         for key, probes in list(self.probes.backends.items()):
             if not self.table.vips_with(key) or (probes.is_idle(now) and key not in watched):
-                del self.probes.backends[key]
+                self.probes.forget(key)
                 continue
             self.probes.watch(key, now, is_watched=key in watched, reported=watched.get(key))
             if probes.fails and self._has_check_seen_return(key, probes):
@@ -247,110 +237,81 @@ class BackendStates:
 
     def _troubled(self) -> dict[VIPKey, set[BackendKey]]:
         """The backends against which anything speaks, by VIP."""
-        keys = {*self.failing, *self._timing_out}
-        for key, probes in self.probes.backends.items():
-            if probes.fails or rule.trouble_of_history(probes, is_in_use=False):
-                keys.add(key)
+        keys = {*self.failing, *self._timing_out, *self.hosts.dead_without_daemon}
+        keys.update(key for key, probes in self.probes.backends.items() if rule.has_anything_to_grade(probes))
         pairs = [(vip, key) for key in keys for vip in self.table.vips_with(key)]
         pairs += self._reports
         pairs += (pair for pair, found in self._known.of_vips.items() if found.verdict is Verdict.BAD)
+        for address in self.hosts.silent:
+            on_host = self.table.backends_on(address)
+            pairs += ((vip.key, backend.key) for vip, backend in on_host if vip.key.protocol is Protocol.UDP)
         troubled: dict[VIPKey, set[BackendKey]] = {}
         for vip, key in pairs:
             troubled.setdefault(vip, set()).add(key)
         return troubled
 
-    def _check_verdict(self, pair: Pair) -> Verdict:
-        """The verdict of the check that counts for a backend behind one VIP."""
-        if pair in self._known.of_vips:
-            return self._known.of_vips[pair].verdict
-        health = self._known.checks.get(pair[1])
-        return Verdict.UNKNOWN if health is None else health.verdict
-
-    def _grade_check(self, pair: Pair) -> Trouble:
-        """What health checks say against a backend."""
-        vip, key = pair
-        verdict = self._check_verdict(pair)
-        if verdict is Verdict.GOOD:
-            return Trouble.NONE  # also against another node's report
-        if pair in self._known.of_vips:
-            return Trouble.UNHEALTHY if verdict is Verdict.BAD else Trouble.NONE
-        is_tcp = vip.protocol is Protocol.TCP  # the default check says nothing about UDP
-        if is_tcp and key in self.failing:
-            # If all backends fail, one that refuses our check must not rank above one that refuses our probe.
-            has_connected = self._known.checks[key].failure not in {Result.REFUSED, Result.SILENT}
-            return Trouble.UNHEALTHY if has_connected else Trouble.EJECTED
-        if pair in self._reports:
-            return self._grade_report(pair)
-        if is_tcp and key in self._timing_out:
-            probes = self.probes.backends[key]
-            return Trouble.ACCUSED if probes.fails and not probes.lapses else Trouble.NONE
-        return Trouble.NONE
-
-    def _grade_report(self, pair: Pair) -> Trouble:
-        """Another node's check fails. The cause may be that node's own network, so this host repeats the check if it can."""
-        probes = self.probes.backends.get(pair[1])
-        if probes is None or probes.reported is None:
-            return Trouble.UNHEALTHY  # it cannot
-        if not probes.fails and probes.streak >= self.probes.policy.rise:
-            return Trouble.NONE
-        if rule.confirms(probes) or pair in self._last.unhealthy:
-            return Trouble.UNHEALTHY
-        if pair[0].protocol is not Protocol.TCP:
-            return Trouble.UNHEALTHY  # flows cannot be steered without being moved
-        if probes.lapses:
-            return Trouble.NONE  # overload explains the report, and the probes are graded by themselves
-        return Trouble.ACCUSED
-
-    def _grade_probes(self, vip: VIP, keys: Collection[BackendKey], now: float) -> dict[BackendKey, Trouble]:
-        """What this host's probes say against some backends of a VIP."""
-        if vip.key.protocol is not Protocol.TCP:
-            return {}
-        probed = {key: self.probes.backends[key] for key in keys if key in self.probes.backends}
-        silent = {key: probes for key, probes in probed.items() if probes.result is Result.SILENT}
-        if any(probes.lapses for probes in probed.values()):
-            for probes in silent.values():
-                if not probes.has_lasting_silence:
-                    probes.has_strained_sibling = True
-        others_answer = {is_ipv6: self._others_answer(vip, silent, now, is_ipv6=is_ipv6) for is_ipv6 in (False, True)}
-        troubles: dict[BackendKey, Trouble] = {}
-        for key, probes in probed.items():
-            self._limit_own_path(self.table.backend(vip.key, key), probes, now)
-            is_in_use = self.table.takes_connections(vip.key, key)
-            if probes.is_on_probation and all(self.table.takes_connections(other, key) for other in self.table.vips_with(key)):
-                probes.flaps = 0  # it was needed, so it is forgiven
-            trouble = rule.trouble_of_history(probes, is_in_use=is_in_use)
-            if probes.fails:
-                trouble = self._with_failure(vip, key, trouble, others_answer[":" in key.address])
-            troubles[key] = trouble
-        return troubles
-
-    def _with_failure(self, vip: VIP, key: BackendKey, of_history: Trouble, others_answer: Verdict) -> Trouble:
-        probes, pair = self.probes.backends[key], (vip.key, key)
-        counts = rule.is_about_the_backend(
-            probes.result, has_answered=probes.has_answered, is_routed=_is_routed(vip), sibling_answers=True
+    def _evidence(self, vip: VIP, key: BackendKey, of_siblings: rule.Siblings) -> rule.Evidence:
+        known, pair = self._known, (vip.key, key)
+        check = known.of_vips.get(pair) or known.checks.get(key)
+        is_udp = vip.key.protocol is Protocol.UDP
+        return rule.Evidence(
+            is_tcp=vip.key.protocol is Protocol.TCP,
+            is_udp=is_udp,
+            is_routed=_is_routed(vip),
+            check=Verdict.UNKNOWN if check is None else check.verdict,
+            has_own_check=pair in known.of_vips,
+            default_failure=(known.checks[key].failure or Result.FAILED) if key in self.failing else None,
+            is_timing_out=key in self._timing_out,
+            is_reported=pair in self._reports,
+            rise=self.probes.policy.rise,
+            probes=self.probes.backends.get(key),
+            siblings=of_siblings,
+            is_host_silent=is_udp and self.table.backend(vip.key, key).agent in self.hosts.silent,
+            is_host_dead=key in self.hosts.dead_without_daemon and vip.key.protocol is Protocol.TCP,
+            admission=known.unadmitted.get(pair, Trouble.NONE),
+            is_in_use=self.table.takes_connections(vip.key, key),
+            before=self._last.troubles.get(pair, Trouble.NONE),
+            was_unhealthy=pair in self._last.unhealthy,
         )
-        if not counts:
-            return Trouble.NONE  # it can never pass a probe, so it need not prove itself either
-        before = self._last.troubles.get(pair, Trouble.NONE)
-        of_failure = rule.trouble_of_failure(probes, check=self._check_verdict(pair), siblings=others_answer, before=before)
-        return max(of_history, of_failure)
 
-    def _others_answer(self, vip: VIP, silent: Mapping[BackendKey, BackendProbes], now: float, *, is_ipv6: bool) -> Verdict:
-        """Whether a backend of this address family has answered since these fell silent."""
-        of_family = [key for key in silent if (":" in key.address) == is_ipv6]
+    def _follow_probes(self, vip: VIP, keys: Collection[BackendKey], now: float) -> dict[bool, rule.Siblings]:
+        """Tell the probes of a VIP's troubled backends what the table knows. Return what their siblings do, for IPv6 or not."""
+        is_tcp = vip.key.protocol is Protocol.TCP
+        probed = {key: self.probes.backends[key] for key in keys if is_tcp and key in self.probes.backends}
+        self.probes.share_strain(probed)
+        for key, probes in probed.items():
+            self._limit_own_path(self.table.backend(vip.key, key), now)
+            if probes.is_on_probation and all(self.table.takes_connections(other, key) for other in self.table.vips_with(key)):
+                self.probes.forgive(key)  # it was needed
+        silent = {key: probes for key, probes in probed.items() if probes.result is Result.SILENT}
+        return {is_ipv6: self._siblings(vip, silent, now, is_ipv6=is_ipv6) for is_ipv6 in (False, True)}
+
+    def _siblings(self, vip: VIP, silent: Mapping[BackendKey, BackendProbes], now: float, *, is_ipv6: bool) -> rule.Siblings:
+        """What the backends of this address family have done since these fell silent."""
+        of_family = {key: probes for key, probes in silent.items() if (":" in key.address) == is_ipv6}
         if not of_family:
-            return Verdict.UNKNOWN
-        others = [backend for backend in self.usable(vip, of_family[0].address) if backend.key not in silent]
-        return self.find_answering(vip, others, max(silent[key].since for key in of_family), now)
+            return rule.Siblings()
+        others = [backend for backend in self.usable(vip, next(iter(of_family)).address) if backend.key not in silent]
+        since = max(probes.since for probes in of_family.values())
+        answer = self.find_answering(vip, others, since, now)
+        if not any(probes.has_missed_for_long and not probes.has_lasting_silence for probes in of_family.values()):
+            return rule.Siblings(answer)  # the second question would cost probes, and change no grade
+        records = self.probes.backends
+        calm = [backend for backend in others if backend.key not in records or not records[backend.key].lapses]
+        return rule.Siblings(answer, self.find_answering(vip, calm, since, now) is Verdict.GOOD)
 
-    def _limit_own_path(self, backend: Backend, probes: BackendProbes, now: float) -> None:
+    def _limit_own_path(self, backend: Backend, now: float) -> None:
         """Our sources' HTTP path may be closed to other hosts. So it counts only until the backend's own daemon has checked."""
         news = self._known.hosts.get(backend.agent)
         if news is None or news.gossip is Gossip.ALIVE:
-            probes.own_path_until = min(probes.own_path_until, now + _DAEMON_CHECKS_SECONDS)
+            self.probes.limit_own_path(backend.key, now + _DAEMON_CHECKS_SECONDS)
 
     def _count_ejections(self, troubles: Mapping[BackendTarget, Trouble], unhealthy: Collection[Pair]) -> None:
-        silent_or_refusing = {(vip, key) for (vip, key), trouble in troubles.items() if vip and trouble in _EJECTIONS}
+        silent_or_refusing = {
+            (vip, key)
+            for (vip, key), trouble in troubles.items()
+            if trouble in _EJECTIONS and vip and vip.protocol is Protocol.TCP
+        }
         self.ejected = frozenset(silent_or_refusing.difference(unhealthy))
         for pair in self.ejected:
             if self._last.troubles.get(pair, Trouble.NONE) < Trouble.FLAPPING:
@@ -367,10 +328,8 @@ class BackendStates:
         """Keep a backend out until it passes a probe. Those of UDP and SCTP cannot be probed, and follow their host."""
         if vip.key.protocol is not Protocol.TCP or not self.shares_paths_of_clients:
             return
-        probes = self._probes_of(vip, backend)
-        probes.own_path = "" if vip.key in self.table.checked else self._known.path_of(backend)
-        probes.own_path_until = inf
-        self.probes.doubt(backend.key, now)
+        self._probes_of(vip, backend)
+        self.probes.doubt(backend.key, now, "" if vip.key in self.table.checked else self._known.path_of(backend))
 
     def suspect(self, vip: VIP, backends: Sequence[Backend], failure: Result, now: float) -> None:
         """Probe because a client's connection to one of these backends fails."""
@@ -415,8 +374,33 @@ class BackendStates:
         if vip is None or not backends:
             return Verdict.BAD
         if vip.key.protocol is not Protocol.TCP or _is_routed(vip):
-            return Verdict.of(any(self._last.troubles.get((vip.key, one.key)) is not Trouble.EJECTED for one in backends))
+            return Verdict.of(
+                any(self._last.troubles.get((vip.key, one.key), Trouble.NONE) < Trouble.EJECTED for one in backends)
+            )
         return self.find_answering(vip, backends, now - _ORPHAN_SECONDS, now)
+
+    def has_met_failure(self, backend: Backend) -> bool:
+        """Whether this host has itself met a refusal or silence at a backend, or at its host."""
+        host = self.probes.hosts.get(backend.agent or backend.address)
+        if host is not None and host.has_missed:
+            return True
+        probes = self.probes.backends.get(backend.key)
+        if probes is not None and probes.result is not None:
+            return probes.result in _NO_HANDSHAKE
+        return backend.key in self.failing and self._known.checks[backend.key].failure in _NO_HANDSHAKE
+
+    def out_without_daemon(self) -> set[BackendKey]:
+        """The TCP backends that have failed and take no connections, if no daemon speaks for their host."""
+        found = set()
+        for (vip, key), trouble in self._last.troubles.items():
+            if trouble < Trouble.ACCUSED or vip is None or vip.protocol is not Protocol.TCP:
+                continue
+            if vip not in self.table.vips_with(key) or self.table.takes_connections(vip, key):
+                continue
+            host = self.table.backend(vip, key).agent or key.address
+            if host not in self._known.hosts and host not in self.table.own_addresses:
+                found.add(key)
+        return found
 
     def placed_at(self, place: BackendKey) -> list[tuple[VIP, Backend]]:
         """The backends that this host's kernel reaches at a place, each with its VIP."""
@@ -429,12 +413,10 @@ class BackendStates:
         return [self.table.vips[vip] for vip in self.table.vips_with(key) if vip.protocol is Protocol.TCP]
 
     def _probes_of(self, vip: VIP, backend: Backend) -> BackendProbes:
-        probes = self.probes.backend(backend.key, place_of_backend(vip, backend, self.table.own_addresses))
-        health = self._known.checks.get(backend.key)
-        has_measured = health is not None and not health.reason and self._known.only_connects(backend.key)
-        if health is not None and has_measured and not probes.has_answered:
-            probes.round_trip_seconds = health.took_seconds
-        return probes
+        health, round_trip_seconds = self._known.checks.get(backend.key), None
+        if health is not None and not health.reason and self._known.only_connects(backend.key):
+            round_trip_seconds = health.took_seconds
+        return self.probes.backend(backend.key, place_of_backend(vip, backend, self.table.own_addresses), round_trip_seconds)
 
     def _checked_at(self, backend: Backend) -> float:
         probes = self.probes.backends.get(backend.key)

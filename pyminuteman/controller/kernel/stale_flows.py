@@ -1,25 +1,36 @@
 """Finds the conntrack entries that would keep clients from a VIP's working backends. Pure.
 
 1. A TCP connection that still waits for a backend which has been taken out. While its entry exists, IPVS drops the next SYN
-   instead of choosing again (``old_ct`` in ip_vs_in_hook), and the client loses one to four seconds.
+   instead of choosing again (``old_ct`` in ip_vs_in_hook), and the client loses one to four seconds. A deletion cannot be
+   undone, and breaks a handshake that completes meanwhile. So this host must have met a refusal or silence there itself.
 2. A flow of UDP or SCTP that began before its VIP was served. Its entry sends it where it went then, and each packet renews it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyminuteman.controller.backends.chances import has_second_chance
 from pyminuteman.host.nfnetlink import Flow, Place
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.model import Backend, VIPKey
 from pyminuteman.vips.resolution import Reason, Resolution
 from pyminuteman.vips.sorted_map import differing
 
 _FAILURES: Final = frozenset({Reason.EJECTED, Reason.UNHEALTHY, Reason.SUSPECT, Reason.DOWN})
+_WAIT_SECONDS: Final = 5.0
+"""By then, a client that waits for a backend has repeated its SYN, and this host has probed."""
+
+
+class _Out(NamedTuple):
+    """A backend that has gone out, and at which this host has not met a failure yet."""
+
+    backend: Backend
+    services: list[ServiceKey]
+    until: float
 
 
 class StaleFlows:
@@ -50,33 +61,51 @@ class FlowChanges:
         self._served: AbstractSet[ServiceKey] = frozenset()
         self._unserved: dict[ServiceKey, Resolution] = {}
         """New services of UDP and SCTP that are not in the kernel yet."""
+        self._out: dict[VIPKey, list[_Out]] = {}
 
-    def follow(self, state: DesiredState, served: AbstractSet[ServiceKey]) -> None:
-        """Note a state that is in the kernel, as far as ``served`` says."""
+    def follow(self, state: DesiredState, served: AbstractSet[ServiceKey], now: float) -> None:
+        """Note a state that is in the kernel, as far as ``served`` says. Call :meth:`confirm` next."""
         before, changed = differing(self._resolutions, state.resolutions)
         self._resolutions = state.resolutions
         for service, _ in (pair for resolution in before.values() for pair in resolution.services):
             self._unserved.pop(service.key, None)
+        waiting = {key: self._out.pop(key, []) for key in before}
         for key, resolution in changed.items():
             if key.protocol is not Protocol.TCP:
                 self._unserved.update((one.key, resolution) for one, _ in resolution.services if one.key not in self._served)
-            elif has_second_chance(resolution.vip) and (out := _failed(resolution)) - _failed(before.get(key)):
-                for service, _ in resolution.services:
-                    if service.key in served:
-                        self._add(service.key, key.protocol, out)
+            elif has_second_chance(resolution.vip) and (out := _failed(resolution)):
+                services = [service.key for service, _ in resolution.services if service.key in served]
+                new = [_Out(backend, services, now + _WAIT_SECONDS) for backend in out - _failed(before.get(key))]
+                self._out[key] = new + [one for one in waiting.get(key, ()) if one.backend in out]
         for service_key in [key for key in self._unserved if key in served]:
             resolution = self._unserved.pop(service_key)
             places = frozenset((row.address, row.port) for _, rows in resolution.services for row in rows)
             self._add(service_key, resolution.vip.key.protocol, places)
         self._served = served
 
+    def confirm(self, has_met_failure: Callable[[Backend], bool], now: float) -> None:
+        """Collect the connections that wait for a backend which is out, if this host has met a failure there by now."""
+        for vip, waiting in list(self._out.items()):
+            confirmed = [one for one in waiting if has_met_failure(one.backend)]
+            places = frozenset(place for one in confirmed for place in _places_of(one.backend))
+            for service in {service for one in confirmed for service in one.services}:
+                self._add(service, Protocol.TCP, places)
+            self._out[vip] = [one for one in waiting if now < one.until and not places.issuperset(_places_of(one.backend))]
+            if not self._out[vip]:
+                del self._out[vip]
+
     def _add(self, key: ServiceKey, protocol: Protocol, places: frozenset[Place]) -> None:
-        self.stale.setdefault((key.family, protocol), StaleFlows()).services[key.address, key.port] = places
+        services = self.stale.setdefault((key.family, protocol), StaleFlows()).services
+        earlier = services.get((key.address, key.port), frozenset()) if protocol is Protocol.TCP else frozenset()
+        services[key.address, key.port] = places | earlier
 
 
-def _failed(resolution: Resolution | None) -> frozenset[Place]:
+def _failed(resolution: Resolution | None) -> frozenset[Backend]:
     out = set() if resolution is None else {one.backend for one in resolution.exclusions if one.reason in _FAILURES}
     if resolution is None or not out:
         return frozenset()
-    backends = (backend for backend in resolution.vip.backends if backend.key in out)
-    return frozenset((place.address, place.port) for backend in backends for place in (backend.key, backend.local) if place)
+    return frozenset(backend for backend in resolution.vip.backends if backend.key in out)
+
+
+def _places_of(backend: Backend) -> list[Place]:
+    return [(place.address, place.port) for place in (backend.key, backend.local) if place]

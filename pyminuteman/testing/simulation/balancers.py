@@ -41,7 +41,7 @@ from pyminuteman.testing.simulation.checking import Checks, Prober
 from pyminuteman.testing.simulation.machines import Machine, Machines
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.stores import StoreCore, StoreCores
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
 
@@ -95,6 +95,7 @@ class BalancerCore(StoreCore):
         builder = DesiredStateBuilder(ClaimTable(), DesiredTable(own_addresses=[address]), _POLICY)
         self._reader, self._backends = ReplicaReader(self.replica), BackendStates(builder.table, Probes(rng))
         self.controller = Controller(self._reader, builder, self._backends, self.members)
+        self.state = DesiredState()
         self.begun_at = math.inf
         """The time of its first kernel update."""
         self._checks = Checks(rng, cores.machines, address)
@@ -191,6 +192,7 @@ class BalancerCore(StoreCore):
         effects += self._publish(own_claims.published.entries, now)  # verdicts and orphans come from the look
         if self.controller.standby.sources != standing_by:
             return effects + self._decide(now)  # its claims move between the store and this node
+        self.state = state
         self._kernel.expect(state)
         done = self._kernel.carry_out(self._table, state, audit=not self._is_audited, now=now)
         self._is_audited = True

@@ -6,8 +6,10 @@ time, and the SYNs that they repeat make their hosts probe. :class:`~pyminuteman
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from random import Random
 from typing import Final
 
 from pyminuteman.health.results import Result
@@ -24,11 +26,11 @@ from pyminuteman.testing.simulation.story import WORLD, Story
 from pyminuteman.testing.simulation.world import Simulation, SimulationFailed
 from pyminuteman.vips.model import BackendKey
 
-_OUTSIDE: Final = tuple(f"10.99.0.{number}" for number in range(1, 7))
+OUTSIDE: Final = tuple(f"10.99.0.{number}" for number in range(1, 7))
 """Machines without a daemon."""
 _STEP_SECONDS: Final = 0.1
 """Each machine opens a connection to each VIP this often."""
-_SETTLED_SECONDS: Final = 9.0
+SETTLED_SECONDS: Final = 9.0
 """A daemon without peers waits for 5 s, and then its checks must decide."""
 _LOSS: Final = 0.01
 _ROUND_TRIP_MAX_SECONDS: Final = 0.3
@@ -36,10 +38,17 @@ _DROPPED_MAX: Final = 0.8
 """The share of SYNs that a server drops with 40 % too many clients, who repeat theirs."""
 
 
-class _Day:
-    def __init__(self, seed: int, story: Story) -> None:
+class Day:
+    """The machines and VIPs of a seed, and what can happen to them.
+
+    Attributes:
+        handshakes: When the last connection that each machine has opened to each backend gets its answer.
+    """
+
+    def __init__(self, seed: int, story: Story, draw: Callable[[Random, int, Sequence[str]], DrawnVIP] = draw_vip) -> None:
         self.rng = rng = seeded("calm days", seed)
-        cores = Balancers(seed)
+        self.cores = cores = Balancers(seed)
+        self.handshakes: dict[tuple[str, BackendKey], float] = {}
         self.machines = cores.machines
         self.machines.loss = rng.choice((0.0, _LOSS))
         nodes = rng.choice((1, 2, 2, 3, 3, 4))
@@ -47,8 +56,8 @@ class _Day:
         self.machines.clock = lambda: self.world.now
         self.log(f"the network loses {self.machines.loss:.0%} of all packets")
         inside = [host.endpoint.address for host in self.world.hosts]
-        self.addresses = [*inside, *_OUTSIDE[: rng.choice((6 - nodes, 6))]]
-        self.drawn = [draw_vip(rng, number + 1, self.addresses) for number in range(rng.randint(1, 3))]
+        self.addresses = [*inside, *OUTSIDE[: rng.choice((6 - nodes, 6))]]
+        self.drawn = [draw(rng, number + 1, self.addresses) for number in range(rng.randint(1, 3))]
         vips = [one.vip for one in self.drawn]
         claimants = rng.choice((1, nodes))
         for number, address in enumerate(inside):
@@ -84,7 +93,9 @@ class _Day:
             if not in_use or not vip.settings.second_chance:
                 continue  # without the second chance, no daemon hears of a repeated SYN
             backend = self.rng.choice(in_use)
-            if self.machines.dial(address, backend).seconds > REPEAT_SECONDS:
+            seconds = self.machines.dial(address, backend).seconds
+            self.handshakes[address, backend] = self.world.now + seconds
+            if seconds > REPEAT_SECONDS:
                 report = partial(self.world.ask, request=partial(_report, backend))
                 self.world.call_at(self.world.now + REPEAT_SECONDS, report, host)
 
@@ -172,7 +183,7 @@ class _Day:
 
     def one_daemon_restarts(self) -> None:
         """A daemon restarts, and has time to program its kernel."""
-        self.run(self._restart(self.rng.choice(self.world.hosts)) + _SETTLED_SECONDS)
+        self.run(self._restart(self.rng.choice(self.world.hosts)) + SETTLED_SECONDS)
 
     def _stall(self, host: Host) -> float:
         seconds = self.rng.choice((0.5, 3.0, 15.0))
@@ -203,15 +214,15 @@ def _report(backend: BackendKey, core: object, now: float) -> list[Effect]:
 def run_seed(seed: int, story: Story | None = None) -> Outcome:
     """Run the calm day of a seed."""
     story = story or Story()
-    day = _Day(seed, story)
+    day = Day(seed, story)
     events = (day.backend_pauses, day.host_pauses, day.delay, day.overload, day.daemons_stumble)
     findings: list[str] = []
     try:
-        day.run(_SETTLED_SECONDS)
+        day.run(SETTLED_SECONDS)
         day.calm.begin()
         for _ in range(day.rng.randint(2, 3)):
             day.rng.choice(events)()
-        day.run(_SETTLED_SECONDS)
+        day.run(SETTLED_SECONDS)
         day.one_daemon_restarts()  # mild events change no table, and the checker would then have seen nothing
     except SimulationFailed as error:
         findings.append(f"{error}: {error.__cause__!r}")

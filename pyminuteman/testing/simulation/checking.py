@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from random import Random
 from typing import Final, NamedTuple
@@ -27,6 +28,7 @@ class _Attempt(NamedTuple):
     began_at: float
     timeout_seconds: float
     reply: Reply
+    is_at_fault: Callable[[float, float], bool]
 
     @property
     def ends_at(self) -> float:
@@ -37,10 +39,12 @@ class _Attempt(NamedTuple):
         return self.reply.seconds <= self.timeout_seconds
 
     def result(self, now: float) -> Result | None:
-        """What a process sees that looks at it ``now``. None if it is void, because the process stood still."""
+        """What a process sees that looks at it ``now``. None if it is void, because of a fault on its own side."""
         if now - self.began_at > self.timeout_seconds * (1 + _STALL_FRACTION):
             return None
-        return self.reply.result if self.is_answered else Result.SILENT
+        if self.is_answered:
+            return self.reply.result
+        return None if self.is_at_fault(self.began_at, now) else Result.SILENT
 
 
 def _reason(result: Result | None) -> str:
@@ -54,6 +58,7 @@ class Prober:
         self._probes = probes
         self._machines = machines
         self._address = address
+        self._is_at_fault = partial(machines.is_at_fault, address)
         self._running: list[tuple[Probe, _Attempt]] = []
         self._listening: list[tuple[Probe, _Attempt]] = []
         """The probes that have timed out, and will get a late answer."""
@@ -72,7 +77,7 @@ class Prober:
             reply = self._machines.dial(self._address, probe.place, is_http=bool(probe.path))
             if probe.refusal_passes and reply.result is Result.REFUSED:
                 reply = Reply(Result.PASSED, reply.seconds)
-            self._running.append((probe, _Attempt(now, probe.timeout_seconds, reply)))
+            self._running.append((probe, _Attempt(now, probe.timeout_seconds, reply, self._is_at_fault)))
         return any(news)
 
     def _end(self, probe: Probe, attempt: _Attempt, now: float) -> bool:
@@ -130,6 +135,7 @@ class Checks:
         self._rng = rng
         self._machines = machines
         self._address = address
+        self._is_at_fault = partial(machines.is_at_fault, address)
         self._watched: dict[CheckKey, _Watched] = {}
         self.due = inf
         """The time of the next check or result."""
@@ -151,7 +157,7 @@ class Checks:
             if one.due > now:
                 continue
             if one.attempt is None:
-                one.attempt = _Attempt(now, one.target.policy.timeout_seconds, self._dial(one.target))
+                one.attempt = _Attempt(now, one.target.policy.timeout_seconds, self._dial(one.target), self._is_at_fault)
             else:
                 has_changed |= one.end(one.attempt, now)
         self._schedule()

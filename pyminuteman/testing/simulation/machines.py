@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
@@ -9,6 +10,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.health.host_faults import CONNTRACK, HostFaults, Table
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs.records import DESTINATION
 from pyminuteman.testing.fake_kernel import FakeKernel
@@ -19,6 +21,7 @@ REPEAT_SECONDS: Final = 1.0
 """Linux repeats an unanswered SYN after this time (TCP_TIMEOUT_INIT), and then doubles it."""
 _SYN_SECONDS: Final = (0.0, REPEAT_SECONDS, 3 * REPEAT_SECONDS, 7 * REPEAT_SECONDS)
 _NEAR_SECONDS: Final = 0.001
+_TABLE_ENTRIES: Final = 8192
 _WEIGHT: Final = 3
 """The weight's index in a destination record."""
 
@@ -62,6 +65,7 @@ class Machines:
         away_until: When a machine, by its address, or one server is reachable again.
         round_trips: The seconds that a machine's distance adds to a round trip, by its address.
         overloaded: The share of SYNs that find a server's accept queue full.
+        full_tables: The machines whose conntrack table is full, so that they can open no connection.
         loss: The share of packets that the network loses.
         clock: Returns the simulation's time.
     """
@@ -75,9 +79,12 @@ class Machines:
         self.away_until: dict[str | BackendKey, float] = {}
         self.round_trips: dict[str, float] = {}
         self.overloaded: dict[BackendKey, float] = {}
+        self.full_tables: set[str] = set()
         self.loss = 0.0
         self.clock: Callable[[], float] = lambda: 0.0
         self._rng = rng
+        self._drops: Counter[str] = Counter()
+        self._faults: defaultdict[str, HostFaults] = defaultdict(HostFaults)
 
     def add(self, address: str, sources: list[VIPSource]) -> None:
         self.by_address[address] = Machine(address, sources=sources)
@@ -114,6 +121,9 @@ class Machines:
 
     def dial(self, client: str, server: BackendKey, *, is_http: bool = False) -> Reply:
         """Open one connection, which may be delayed or lose packets. With ``is_http``, make a health check over it."""
+        if client in self.full_tables:
+            self._drops[client] += 1
+            return _NO_REPLY
         result = self.connect(client, server)
         if result is Result.SILENT:
             return _NO_REPLY
@@ -124,6 +134,14 @@ class Machines:
         if not is_http or result is Result.REFUSED:
             return Reply(result, sent_at + round_trip)
         return Reply(Result.FAILED if server in self.replicas else result, sent_at + 2 * round_trip)
+
+    def is_at_fault(self, client: str, began_at: float, now: float) -> bool:
+        """Whether a machine finds that its own table explains the silence of a check that began then."""
+        faults = self._faults[client]
+        if faults.needs_reading(now):
+            table = Table(_TABLE_ENTRIES * (client in self.full_tables), _TABLE_ENTRIES, self._drops[client])
+            faults.note_tables({CONNTRACK: table}, began_at, now)
+        return faults.full_table(began_at) is not None
 
     def _gets_through(self, client: str, server: BackendKey, at: float) -> bool:
         if at < self.away_until.get(server, -inf):

@@ -1,0 +1,98 @@
+"""The open connections to a host without a daemon are cut when it is dead, and never while it shows a sign of life."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyminuteman.controller.backends.hosts import Gossip
+from pyminuteman.controller.backends.signs_of_life import OpenConnections
+from pyminuteman.ipvs import Destination, Service
+from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates, ServiceStatistics
+from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.controller.backends import DAEMON_PORT, HERE, PASSED, REFUSED, SILENT, WEB, Host, key
+
+SERVICE = Service.tcp("11.0.0.1", 80)
+FIRST = Backend("10.0.0.1", 80)
+
+
+class Watched(Host):
+    """Its first backend has stopped answering, and has open connections."""
+
+    def __init__(self, first: Backend = FIRST, *more: VIP) -> None:
+        super().__init__(VIP(WEB, (first, Backend("10.0.0.2", 80))), *more)
+        self.watch, self.open, self.packets, self.readings = OpenConnections(self.states), 1, 0, 0
+        self.answers[first.address] = SILENT
+        self.states.suspect(self.table.vips[WEB], [first], SILENT, self.now)
+
+    def seconds_until_cut(self, limit: int = 60, *, packets_a_second: int = 0) -> int | None:
+        for second in range(1, limit + 1):
+            self.run(1)
+            self.packets += packets_a_second
+            if self.watch.follow(self._statistics() if self.watch.needs_counters() else {}, self.now):
+                self.decide()
+            if self.states.hosts.dead:
+                return second
+        return None
+
+    def _statistics(self):
+        self.readings += 1
+        counted = DestinationStatistics(Counters(out_packets=self.packets), Rates(), Connections(active=self.open))
+        rows = {Destination(address, 80): counted for address in ("10.0.0.1", "10.0.0.2")}
+        return {SERVICE.key: ServiceStatistics(SERVICE, Counters(), Rates(), rows)}
+
+
+def test_a_silent_host_is_removed_after_ten_seconds_and_returns_when_it_answers() -> None:
+    host = Watched()
+    assert 11 <= host.seconds_until_cut() <= 13
+    assert (host.weights(), host.out(), host.states.hosts.dead) == ({2: 1}, {1: "down"}, {key(1)})
+    host.open = 0
+    for _ in range(30):
+        assert host.seconds_until_cut() == 1, "it stays out of the table"
+    host.answers.clear()
+    host.run(10)
+    assert (host.weights(), host.states.probes.hosts) == ({1: 1, 2: 1}, {})
+
+
+def test_it_is_removed_although_it_fails_its_check_too() -> None:
+    host = Watched()
+    host.knows(reports={(None, key(1)): None})
+    assert host.seconds_until_cut()
+    assert host.weights() == {2: 1}
+
+
+@pytest.mark.parametrize("sign", ["another port", "an ACK", "its open connections"])
+def test_a_server_whose_queue_is_full_keeps_its_connections(sign: str) -> None:
+    host = Watched()
+    if sign == "another port":
+        host.answers[key(1, DAEMON_PORT)] = REFUSED
+    if sign == "an ACK":
+        host.acks[key(1)] = PASSED
+    assert host.seconds_until_cut(packets_a_second=sign == "its open connections") is None
+    assert host.weights() == {1: 0, 2: 1}
+
+
+def test_icmp_errors_that_ipvs_counts_as_packets_are_no_sign_of_life() -> None:
+    host = Watched()
+    host.is_unreachable = True
+    assert host.seconds_until_cut(packets_a_second=1)
+
+
+def test_a_host_without_open_connections_is_not_probed_and_costs_one_reading() -> None:
+    host = Watched()
+    host.open = 0
+    assert host.seconds_until_cut() is None
+    assert (host.readings, host.times(key(1, DAEMON_PORT))) == (1, [])
+
+
+def test_the_hosts_of_members_and_this_one_are_left_to_their_daemons() -> None:
+    host = Watched()
+    host.hears(Gossip.ALIVE, 1)
+    assert host.seconds_until_cut() is None
+    assert Watched(Backend("10.0.0.1", 80, agent=HERE)).seconds_until_cut() is None
+
+
+def test_a_dead_host_whose_backend_has_gone_is_forgotten() -> None:
+    host = Watched(FIRST, VIP(VIPKey.udp("11.0.0.1", 80), (FIRST,)))
+    assert host.seconds_until_cut()
+    host.claim(VIP(WEB, (Backend("10.0.0.2", 80),)))
+    assert (host.states.out_without_daemon(), host.states.probes.hosts, host.states.hosts.dead) == (set(), {}, set())

@@ -1,0 +1,29 @@
+"""Days on which the wrong party is easily blamed; and each kind of day finds the fault that it is about."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyminuteman.controller.backends.records import BackendProbes
+from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.health.host_faults import HostFaults
+from pyminuteman.testing.simulation.mixed_days import flap_before_a_death, handshakes_in_flight, sick_checking_host
+
+FAULTS = {
+    handshakes_in_flight: (BackendStates, "has_met_failure", lambda *_: True),
+    flap_before_a_death: (BackendProbes, "has_missed_for_long", False),
+    sick_checking_host: (HostFaults, "full_table", lambda *_: None),
+}
+DAYS = pytest.mark.parametrize("day", FAULTS, ids=lambda day: day.__name__)
+
+
+@DAYS
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))])
+def test_the_day_does_no_more_harm_than_its_fault(day, seed: int) -> None:
+    assert day(seed) == []
+
+
+@DAYS
+def test_a_planted_fault_is_found(day, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(*FAULTS[day])
+    assert any(map(day, range(12)))
