@@ -390,7 +390,8 @@ class HostSetup:
         if self.addresses is None:
             return
         with_udp = frozenset(key.address for key in services if key.protocol is Protocol.UDP)
-        needs = Needs(wanted & self._present(), with_udp, self.hashed)
+        hashed = self.hashed if self.settings.parts.masquerade else frozenset()  # a backend has no route to such a source
+        needs = Needs(wanted & self._present(), with_udp, hashed)
         if needs != self._cache.needs:
             if self._announcements is not None and needs.addresses:
                 self._announcements.remember()

@@ -13,6 +13,7 @@ from pyminuteman.host.announcements import VIPAddresses
 from pyminuteman.host.client_routes import Needs
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.interfaces.links import Announce, Links
+from pyminuteman.host.interfaces.survey import routed_networks
 from pyminuteman.host.sysctls import write_sysctl
 from tests.support.host_namespaces import own_namespace
 from tests.support.kernel import ip
@@ -245,6 +246,7 @@ def test_the_routes_of_clients_follow_the_needs_and_go_with_their_addresses(vips
     assert f"src {ONE} " not in shown(ONE)
     assert f"src {SIX} " not in shown(SIX)
     assert vips.present() == addresses
+    assert not [network for network in routed_networks("minuteman") if str(network).startswith("11.")], "init would avoid them"
     vips.withdraw(addresses)
     assert vips.present() == frozenset()
     assert "local" not in {routed(address) for address in addresses}
