@@ -36,7 +36,7 @@ install: ## the command, its daemon and a guest kernel to try them on, without t
 	@tools/install.sh install
 	@echo "$(CURDIR)/$(VENV)/minuteman is the command" >&2
 
-demo: ## five nodes balance real traffic on a real kernel, and one of them dies; in a minute
+demo: ## five nodes balance real traffic on a real kernel, and one of them dies
 	@tools/install.sh demo
 	@$(VENV)/python examples/demo $(ARGS)
 
