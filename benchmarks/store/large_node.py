@@ -12,7 +12,7 @@ from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
-from pyminuteman.controller.status import Moment, Observation, StoreSummary
+from pyminuteman.controller.status.snapshot import Moment, Observation, StoreSummary
 from pyminuteman.ipvs import Connections, Counters, DestinationStatistics, Rates, ServiceKey, ServiceStatistics
 from pyminuteman.membership import Member, MemberStatus, Record
 from pyminuteman.vips.claims import Claim

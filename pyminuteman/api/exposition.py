@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Generic, TypeAlias, TypeVar
 
-from pyminuteman.controller.histogram import Histogram
+from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.outcomes import Latency
 
 COUNTER: Final = "counter"

@@ -17,7 +17,7 @@ from pyminuteman.api.traffic_views import statistics_view
 from pyminuteman.api.vip_changes import VIPChanges
 from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.node_api import NodeAPI
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 
 _THREADS: Final = 2
 

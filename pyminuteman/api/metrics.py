@@ -18,7 +18,7 @@ from pyminuteman.api.problems import KERNEL_STATES, kernel_state, node_state, pr
 from pyminuteman.api.traffic_metrics import traffic
 from pyminuteman.api.views import member_counts
 from pyminuteman.controller.kernel.status import KernelStatus
-from pyminuteman.controller.status import Observation, RunnerStatus
+from pyminuteman.controller.status.snapshot import Observation, RunnerStatus
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.resolution import Exclusion, FailedOpen
 

@@ -18,7 +18,7 @@ from pyminuteman.api.views import events_view, members_view, status_view, topolo
 from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.event_log import Event
 from pyminuteman.controller.node_api import NodeAPI
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 
 _EVENTS_SHOWN: Final = 100
 

@@ -12,7 +12,8 @@ from starlette.requests import Request
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.answers import ApiError
 from pyminuteman.api.targets import BadTarget, checked_reason, find_backend, find_node
-from pyminuteman.controller.status import Observation, OverrideTarget
+from pyminuteman.controller.operators.overrides import OverrideTarget
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain.fields import Invalid, as_table, get, number, place_text
 from pyminuteman.plain.text import parse

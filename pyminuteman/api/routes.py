@@ -35,7 +35,7 @@ from pyminuteman.api.traffic_views import history_view
 from pyminuteman.api.views import drains_view, members_view, status_view, topology_view
 from pyminuteman.api.vip_views import legacy_vips_view
 from pyminuteman.controller.node_api import NodeAPI, NoSuchThing, NotNow, Reloaded
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.document import parse_document

@@ -13,7 +13,7 @@ from pyminuteman.api import schema
 from pyminuteman.api.problems.cluster import troubled_members
 from pyminuteman.api.problems.vips import troubled_vips
 from pyminuteman.api.vip_state import is_failure
-from pyminuteman.controller.status import Observation, rfc3339
+from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.names import vip_name

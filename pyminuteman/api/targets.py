@@ -9,7 +9,7 @@ from typing import Final
 from pyminuteman.addresses import NodeId, parse_endpoint
 from pyminuteman.api.traffic_views import service_text
 from pyminuteman.controller.node_api import NoSuchThing
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.vips.model import BackendKey, InvalidVIPError, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
 

@@ -10,9 +10,9 @@ from typing import Final, TypeAlias
 
 from pyminuteman.api.exposition import COUNTER, GAUGE, HISTOGRAM, Metric, histogram, labelled
 from pyminuteman.api.traffic_views import service_text, vips_by_service
-from pyminuteman.controller.histogram import Histogram
+from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.outcomes import Latency, Outcome
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import Destination, DestinationStatistics, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.model import VIPKey

@@ -8,7 +8,7 @@ from typing import Final
 from pyminuteman.addresses import IPV6
 from pyminuteman.api import schema
 from pyminuteman.api.views import lazy_list
-from pyminuteman.controller.status import Observation, rfc3339
+from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.ipvs import Counters, Destination, DestinationStatistics, Rates, ServiceKey
 from pyminuteman.vips.model import VIPKey
 

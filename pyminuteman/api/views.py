@@ -18,7 +18,9 @@ from pyminuteman.api.summary import summary_view
 from pyminuteman.controller.event_log import Event
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.status import KernelStatus
-from pyminuteman.controller.status import Names, Observation, Override, RunnerStatus, rfc3339
+from pyminuteman.controller.members.names import Names
+from pyminuteman.controller.operators.overrides import Override
+from pyminuteman.controller.status.snapshot import Observation, RunnerStatus, rfc3339
 from pyminuteman.membership import MemberStatus, Record
 
 T = TypeVar("T")

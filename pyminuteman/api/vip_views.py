@@ -10,8 +10,10 @@ from pyminuteman.api import schema
 from pyminuteman.api.structs import Struct
 from pyminuteman.api.views import lazy_list, mark_view
 from pyminuteman.api.vip_state import vip_state
+from pyminuteman.controller.members.names import Names
+from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.controller.outcomes import Outcome
-from pyminuteman.controller.status import Names, Observation, Override, rfc3339
+from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import Destination, Protocol, ServiceKey
 from pyminuteman.ipvs.statistics import Connections

@@ -7,18 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import forgotten, overrides, removals
-from pyminuteman.controller.floating.part import FloatingAddresses
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.node_api import NodeOperations, NoSuchThing, NotNow
+from pyminuteman.controller.operators import forgotten, overrides, removals
+from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.restart import announce_shutdown
-from pyminuteman.controller.status import OverrideTarget
-from pyminuteman.controller.status_reader import held_elsewhere
+from pyminuteman.controller.status.reader import held_elsewhere
 from pyminuteman.kv.errors import StoreError
 from pyminuteman.membership import MemberStatus
 from pyminuteman.sources.base import SourceState
@@ -29,10 +28,17 @@ _UNDONE_SECONDS: Final = 3600.0
 """How long undo records stay in the store, for nodes that see them late."""
 
 
+class AddressHolder(Protocol):
+    """What the commands need of a node's floating addresses."""
+
+    async def leave(self) -> None:
+        """Hand the addresses over to other nodes."""
+
+
 class Commands(NodeOperations):
     """The commands of one node. For use in its trio loop."""
 
-    def __init__(self, runner: NodeRunner, floating: FloatingAddresses | None = None) -> None:
+    def __init__(self, runner: NodeRunner, floating: AddressHolder | None = None) -> None:
         self._floating = floating
         self._runner = runner
         self._store = runner.store

@@ -23,7 +23,6 @@ from typing import Final
 from pyminuteman._util.pieces import Pieces
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import GOSSIP_PORT, NodeId
-from pyminuteman.controller import forgotten, removals
 from pyminuteman.controller.backends.hosts import Gossip, HostNews
 from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_members, hosts_with_tags
 from pyminuteman.controller.backends.states import BackendStates
@@ -34,11 +33,11 @@ from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnaps
 from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
 from pyminuteman.controller.claims.standby import Standby
 from pyminuteman.controller.desired_state import DesiredStateBuilder
-from pyminuteman.controller.drain_reports import Tables, has_connections
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.intentions import Intentions
-from pyminuteman.controller.overrides import DRAIN, WEIGHT, Overrides, read_overrides
-from pyminuteman.controller.status import OverrideTarget
+from pyminuteman.controller.operators import forgotten, removals
+from pyminuteman.controller.operators.drain_reports import Tables, has_connections
+from pyminuteman.controller.operators.overrides import DRAIN, WEIGHT, Overrides, OverrideTarget, read_overrides
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.targets import permitted
 from pyminuteman.ipvs import Protocol, ServiceKey

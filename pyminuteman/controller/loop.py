@@ -1,7 +1,7 @@
 """The control loop: the tasks that feed :class:`~pyminuteman.controller.controller.Controller`, and hand its decisions on.
 
 A node has three layers. The controller decides, and does no I/O. :class:`NodeRunner` runs it. On top, a program's ``Node`` and
-the HTTP API both read :mod:`~pyminuteman.controller.status_reader` and call :mod:`~pyminuteman.controller.commands`.
+the HTTP API both read :mod:`~pyminuteman.controller.status.reader` and call :mod:`~pyminuteman.controller.commands`.
 
 1. A change only wakes :meth:`NodeRunner._refresh_loop`, which handles all pending changes together. A burst costs one refresh, and a
    silent member is acted on in the same turn of the loop.
@@ -23,31 +23,31 @@ from typing import Final
 import trio
 
 from pyminuteman._util.time_slice import Rest, in_slices
-from pyminuteman.controller import drain_reports, forgotten, removals
 from pyminuteman.controller.backends import verdicts
 from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.backends.signs_of_life import OpenConnections
 from pyminuteman.controller.backends.steering import CheckKey, KernelTable
-from pyminuteman.controller.change_events import ChangeEvents
 from pyminuteman.controller.claims.entries import PREFIXES
 from pyminuteman.controller.claims.orphans import PREFIX as ORPHANS
 from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.claims.standby import PREFIX as READINGS
-from pyminuteman.controller.clocks import Clocks
-from pyminuteman.controller.clones import Clones
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.event_messages import is_about_member, member_event, override_events
+from pyminuteman.controller.events.changes import ChangeEvents
+from pyminuteman.controller.events.messages import is_about_member, member_event, override_events
 from pyminuteman.controller.floating.peers import PREFIX as FLOATING
 from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.kernel.namespaces import Namespaces
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.controller.status import Names
+from pyminuteman.controller.members.clocks import Clocks
+from pyminuteman.controller.members.clones import Clones
+from pyminuteman.controller.members.names import Names
+from pyminuteman.controller.operators import drain_reports, forgotten, removals
 from pyminuteman.controller.wakeups import Wakeups
 from pyminuteman.health.monitor import Monitor
 from pyminuteman.host.findings import StepStatus

@@ -10,7 +10,8 @@ import trio
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.status import Observation, OverrideTarget
+from pyminuteman.controller.operators.overrides import OverrideTarget
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.resolution import BackendTarget

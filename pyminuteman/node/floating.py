@@ -10,12 +10,12 @@ from pyminuteman._util.nurseries import open_background
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.floating.election import Move
 from pyminuteman.controller.floating.keeper import LanKeeper
-from pyminuteman.controller.floating.part import FloatingAddresses
 from pyminuteman.controller.floating.segment import Segment
-from pyminuteman.controller.status_reader import StatusReader
+from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.setup import HostSetup
+from pyminuteman.node.floating_addresses import FloatingAddresses
 
 
 @asynccontextmanager

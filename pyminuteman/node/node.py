@@ -20,8 +20,9 @@ from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.node_api import NodeAPI
-from pyminuteman.controller.status import Observation, OverrideTarget
-from pyminuteman.controller.status_reader import StatusReader
+from pyminuteman.controller.operators.overrides import OverrideTarget
+from pyminuteman.controller.status.reader import StatusReader
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.node.composition import PROGRAM
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotBalanced, NotNow

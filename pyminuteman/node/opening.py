@@ -26,7 +26,7 @@ from pyminuteman.controller.dns import open_names
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.restart import announce_exit, clear_restart
-from pyminuteman.controller.status_reader import StatusReader
+from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.extras import check_extra
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.host.errors import HostSetupError

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 from pyminuteman.api.problems import source_state
 from pyminuteman.api.problems.vips import explain_refusal
 from pyminuteman.api.schema import Problem
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Scope
 from pyminuteman.vips.model import VIPKey

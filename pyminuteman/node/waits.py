@@ -15,7 +15,8 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.targets import BadTarget, find_backend
 from pyminuteman.controller.loop import NodeRunner
-from pyminuteman.controller.status import Observation, OverrideTarget
+from pyminuteman.controller.operators.overrides import OverrideTarget
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.health.attempts import attempt
 from pyminuteman.health.results import Result
 from pyminuteman.membership import MemberStatus

@@ -13,11 +13,13 @@ import trio
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api import Api, ApiOptions, open_api
-from pyminuteman.controller.histogram import Histogram
+from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NoSuchThing, NotNow, Reloaded
+from pyminuteman.controller.operators.drain_reports import DrainProgress
+from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.controller.outcomes import Latency, Outcome
-from pyminuteman.controller.status import DrainProgress, Moment, Observation, Override, RunnerStatus, StoreSummary
+from pyminuteman.controller.status.snapshot import Moment, Observation, RunnerStatus, StoreSummary
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.health.monitor import Health
 from pyminuteman.host.findings import StepStatus

@@ -22,7 +22,8 @@ from pyminuteman.api.part_metrics import API, HEALTH, MEMBERSHIP, SECOND_CHANCE,
 from pyminuteman.api.process import process_exposition
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.status import KernelStatus
-from pyminuteman.controller.status import EntryFault, Faults, Observation, Override
+from pyminuteman.controller.operators.overrides import Override
+from pyminuteman.controller.status.snapshot import EntryFault, Faults, Observation
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage

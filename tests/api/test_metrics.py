@@ -28,10 +28,10 @@ from pyminuteman.api.options import METRICS_LABELS
 from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.api.process import PROCESS, process_exposition
 from pyminuteman.api.traffic_metrics import BACKENDS, LATENCY, OUTCOMES, SERVICES
-from pyminuteman.controller.histogram import Histogram
+from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
-from pyminuteman.controller.status import Faults
+from pyminuteman.controller.status.snapshot import Faults
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.ipvs import Counters, Rates, Service, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.shrinkage import Shrinkage

@@ -9,7 +9,7 @@ import pytest
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.api.problems import problems
 from pyminuteman.controller.backends.verdicts import VIPVerdict
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPSettings

@@ -13,7 +13,7 @@ import trio
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.answers import dump
 from pyminuteman.api.views import status_view
-from pyminuteman.controller.status import Override
+from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey

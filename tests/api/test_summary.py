@@ -12,7 +12,8 @@ from pyminuteman.api import schema
 from pyminuteman.api.views import status_view
 from pyminuteman.api.vip_state import vip_state
 from pyminuteman.controller.kernel.status import KernelStatus
-from pyminuteman.controller.status import Observation, Override
+from pyminuteman.controller.operators.overrides import Override
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable

@@ -21,9 +21,11 @@ from pyminuteman.api.views import (
     topology_view,
 )
 from pyminuteman.api.vip_views import backends_view, legacy_vips_view
-from pyminuteman.controller.clones import Clone
 from pyminuteman.controller.kernel.status import KernelStatus
-from pyminuteman.controller.status import EntryFault, Faults, Moment, Names, Observation, Override, StoreSummary, rfc3339
+from pyminuteman.controller.members.clones import Clone
+from pyminuteman.controller.members.names import Names
+from pyminuteman.controller.operators.overrides import Override
+from pyminuteman.controller.status.snapshot import EntryFault, Faults, Moment, Observation, StoreSummary, rfc3339
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import NOT_MADE
 from pyminuteman.host.findings import StepStatus

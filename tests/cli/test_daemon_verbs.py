@@ -26,7 +26,7 @@ from pyminuteman.cli.watch import event_line
 from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NotNow, Reloaded
-from pyminuteman.controller.status import Override
+from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from tests.api.double import ME, ONE, OTHER, TWO, WALL, WEB, record

@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from pyminuteman.cli import exit_codes
-from pyminuteman.controller.status import DrainProgress, Override
+from pyminuteman.controller.operators.drain_reports import DrainProgress
+from pyminuteman.controller.operators.overrides import Override
 from tests.api.double import ME, OTHER, TWO
 from tests.api.test_client import Running
 from tests.cli.conftest import Console

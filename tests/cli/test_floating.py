@@ -16,7 +16,7 @@ from pyminuteman.cli import exit_codes, trace
 from pyminuteman.cli.floating import FloatingAddress
 from pyminuteman.cli.status import status_lines
 from pyminuteman.controller.floating.report import FloatingStatus
-from pyminuteman.controller.status import Override
+from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.host.trace.tracing import HOST, Result
 from pyminuteman.host.trace.verdicts import Step, Verdict
 from tests.api.double import ME, OTHER, WALL

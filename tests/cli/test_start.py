@@ -18,7 +18,7 @@ socket = "/nonexistent/api.sock"
 """
 VERSION = {"click", "rich", "dataclasses", "ssl", "pyminuteman.cli.root", "pyminuteman.ipvs._native"}
 ASKING = {"trio", "rich", "msgpack", "cryptography", "pyminuteman.ipvs.plan", "pyminuteman.cli.kernel_table.files"}
-NODE = {"msgpack", "pyminuteman.membership", "pyminuteman.controller.status", "pyminuteman.api.views"}
+NODE = {"msgpack", "pyminuteman.membership", "pyminuteman.controller.status.snapshot", "pyminuteman.api.views"}
 BEING = {
     "rich",
     "httpx2",

@@ -6,8 +6,8 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from pyminuteman.controller.change_events import KERNEL_SECONDS, ChangeEvents
 from pyminuteman.controller.event_log import EventLog
+from pyminuteman.controller.events.changes import KERNEL_SECONDS, ChangeEvents
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey

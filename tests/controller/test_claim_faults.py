@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
-from pyminuteman.controller.claims.faults import gather
-from pyminuteman.controller.overrides import read_overrides
-from pyminuteman.controller.status import EntryFault
+from pyminuteman.controller.operators.overrides import read_overrides
+from pyminuteman.controller.status.faults import gather
+from pyminuteman.controller.status.snapshot import EntryFault
 from pyminuteman.kv.operations import SharedKey
 
 ONE = NodeId(b"1" * 16)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from pyminuteman.controller.clocks import Clocks
+from pyminuteman.controller.members.clocks import Clocks
 from pyminuteman.membership import open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock, running

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.clones import Clone, Clones
+from pyminuteman.controller.members.clones import Clone, Clones
 from pyminuteman.membership import Conflict, MemberUp, MemberUpdated, Record
 
 

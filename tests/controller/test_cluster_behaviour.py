@@ -11,7 +11,7 @@ import trio
 
 from pyminuteman.controller.claims.sources import PublishOptions
 from pyminuteman.controller.node_api import NoSuchThing, NotNow
-from pyminuteman.controller.status_reader import default_checks, drain_progress
+from pyminuteman.controller.status.reader import default_checks, drain_progress
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.kv import StoreLimits

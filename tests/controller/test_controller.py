@@ -17,8 +17,7 @@ from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
-from pyminuteman.controller.overrides import Overrides
-from pyminuteman.controller.status import Override, OverrideTarget
+from pyminuteman.controller.operators.overrides import Override, Overrides, OverrideTarget
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman._util.packing import packb
-from pyminuteman.controller.drain_reports import progress, report, report_key
-from pyminuteman.controller.status import DrainProgress, Override
+from pyminuteman.controller.operators.drain_reports import DrainProgress, progress, report, report_key
+from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.vips.model import BackendKey, VIPKey
 from tests.support.messages import node_id
 

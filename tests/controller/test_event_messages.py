@@ -6,7 +6,7 @@ import pytest
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.event_log import KINDS
-from pyminuteman.controller.event_messages import EventMessage, is_about_member, member_event
+from pyminuteman.controller.events.messages import EventMessage, is_about_member, member_event
 from pyminuteman.membership import (
     Conflict,
     LocalStall,

@@ -1,4 +1,4 @@
-from pyminuteman.controller.histogram import SYNC_BOUNDS, Histogram
+from pyminuteman.controller.kernel.histogram import SYNC_BOUNDS, Histogram
 
 
 def test_a_value_is_counted_at_the_first_bound_that_it_does_not_exceed() -> None:

@@ -13,9 +13,9 @@ from trio.testing import MockClock
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api.problems import problems
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.isolation import GRACE_SECONDS, isolation
-from pyminuteman.controller.status import StoreSummary
-from pyminuteman.controller.status_reader import StatusReader
+from pyminuteman.controller.members.isolation import GRACE_SECONDS, isolation
+from pyminuteman.controller.status.reader import StatusReader
+from pyminuteman.controller.status.snapshot import StoreSummary
 from pyminuteman.kv import open_store
 from pyminuteman.membership import Key, Keyring, Member, Membership, MemberStatus, open_membership
 from pyminuteman.node.isolation_watch import watch_isolation

@@ -13,7 +13,6 @@ import trio
 import trio.testing
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller import forgotten
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
@@ -24,8 +23,9 @@ from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.node_api import NotNow
+from pyminuteman.controller.operators import forgotten
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.status_reader import drain_progress
+from pyminuteman.controller.status.reader import drain_progress
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, ServiceKey

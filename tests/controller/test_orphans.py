@@ -9,11 +9,11 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import forgotten
 from pyminuteman.controller.claims.entries import encode
 from pyminuteman.controller.claims.orphans import PREFIX
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, SHUTTING_DOWN
+from pyminuteman.controller.operators import forgotten
 from pyminuteman.kv.operations import Assign, SharedKey
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus

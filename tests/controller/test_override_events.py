@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.event_messages import override_events
-from pyminuteman.controller.overrides import Overrides
-from pyminuteman.controller.status import Override
+from pyminuteman.controller.events.messages import override_events
+from pyminuteman.controller.operators.overrides import Override, Overrides
 from pyminuteman.vips.model import BackendKey, VIPKey
 
 NODE = NodeId(b"n" * 16)

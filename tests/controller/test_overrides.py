@@ -13,11 +13,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller import forgotten
-from pyminuteman.controller import overrides as overrides
 from pyminuteman.controller.claims.entries import FAULTS_KEPT
-from pyminuteman.controller.overrides import Overrides, read_overrides
-from pyminuteman.controller.status import Override, rfc3339
+from pyminuteman.controller.operators import forgotten
+from pyminuteman.controller.operators import overrides as overrides
+from pyminuteman.controller.operators.overrides import Override, Overrides, read_overrides
+from pyminuteman.controller.status.snapshot import rfc3339
 from pyminuteman.kv import Assign, GossipStore, SharedKey, open_store
 from pyminuteman.membership import open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork

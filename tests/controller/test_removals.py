@@ -7,11 +7,11 @@ import trio
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.views import status_view
-from pyminuteman.controller import removals
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.node_api import NotNow
-from pyminuteman.controller.status_reader import held_elsewhere
+from pyminuteman.controller.operators import removals
+from pyminuteman.controller.status.reader import held_elsewhere
 from pyminuteman.kv import Assign, SharedKey
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource

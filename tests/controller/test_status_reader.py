@@ -22,9 +22,8 @@ from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.node_api import NodeAPI, NoSuchThing, NotNow
-from pyminuteman.controller.overrides import Overrides
-from pyminuteman.controller.status import Override
-from pyminuteman.controller.status_reader import StatusReader
+from pyminuteman.controller.operators.overrides import Override, Overrides
+from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.health.monitor import Target, open_monitor
 from pyminuteman.kv import open_store
 from pyminuteman.kv.store import Changes

@@ -21,7 +21,7 @@ from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.loop import NodeParts, NodeRunner
-from pyminuteman.controller.status_reader import StatusReader
+from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.health.checks import ConnectionRefused, TCPCheck
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.kv import StoreLimits, open_store

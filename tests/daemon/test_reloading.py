@@ -14,7 +14,7 @@ import trio
 from pyminuteman.config.load import load_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.node_api import Reloaded
-from pyminuteman.controller.status_reader import default_checks, vip_verdicts
+from pyminuteman.controller.status.reader import default_checks, vip_verdicts
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.membership import Key, KeyringError, save_key_file

@@ -13,7 +13,7 @@ from pyminuteman import VIP, Backend, HealthCheck, open_node
 from pyminuteman.api.application import open_api
 from pyminuteman.api.options import ApiOptions
 from pyminuteman.config.description import describe
-from pyminuteman.controller.status_reader import vip_verdicts
+from pyminuteman.controller.status.reader import vip_verdicts
 from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.health_check import InvalidHealthCheck

@@ -12,7 +12,8 @@ import trio
 
 from pyminuteman import VIP, Backend, open_node
 from pyminuteman.addresses import HostPort
-from pyminuteman.controller import clocks, dns
+from pyminuteman.controller import dns
+from pyminuteman.controller.members import clocks
 from pyminuteman.membership import Key, Keyring, open_membership, save_key_file
 from pyminuteman.membership.contacts import Contacts
 from pyminuteman.node import NotBalanced

@@ -6,7 +6,7 @@ import pytest
 
 from pyminuteman.api.schema import Problem
 from pyminuteman.controller.kernel.status import KernelStatus
-from pyminuteman.controller.status import Faults, RunnerStatus
+from pyminuteman.controller.status.snapshot import Faults, RunnerStatus
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Counters, Rates, Scope, Service, ServiceStatistics
 from pyminuteman.node.errors import NotBalanced

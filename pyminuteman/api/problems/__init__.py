@@ -14,7 +14,7 @@ from pyminuteman.api.problems import cluster, node, vips
 from pyminuteman.api.problems.node import KERNEL_STATES as KERNEL_STATES
 from pyminuteman.api.problems.node import kernel_state as kernel_state
 from pyminuteman.api.problems.node import source_state as source_state
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 
 _MAX_PROBLEMS: Final = 100
 

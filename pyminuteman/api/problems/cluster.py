@@ -8,7 +8,7 @@ from typing import Final
 
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import Protocol
 from pyminuteman.membership import Member, MemberStatus, Record
 from pyminuteman.vips.claims import Claim

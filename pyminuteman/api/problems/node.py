@@ -8,7 +8,7 @@ from typing import Final
 from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
 from pyminuteman.controller.kernel.status import KernelStatus
-from pyminuteman.controller.status import Observation, RunnerStatus
+from pyminuteman.controller.status.snapshot import Observation, RunnerStatus
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
 
 KERNEL_STATES: Final = ("waiting", "running", "held", "failing")

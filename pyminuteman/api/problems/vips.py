@@ -8,7 +8,7 @@ from typing import Final
 from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
 from pyminuteman.api.vip_state import is_failure, vip_state
-from pyminuteman.controller.status import Observation
+from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.health.results import NOT_MADE
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.names import vip_name

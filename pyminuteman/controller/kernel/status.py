@@ -1,6 +1,6 @@
 """The status of one managed IPVS table. Pure.
 
-Separate from :mod:`~pyminuteman.controller.status`, so that using a reconciler does not import membership.
+Separate from :mod:`~pyminuteman.controller.status.snapshot`, so that using a reconciler does not import membership.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from pyminuteman.controller.histogram import SYNC_BOUNDS, Histogram
+from pyminuteman.controller.kernel.histogram import SYNC_BOUNDS, Histogram
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
 

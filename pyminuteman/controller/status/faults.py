@@ -7,8 +7,8 @@ from typing import Final
 
 from pyminuteman.controller.backends.verdicts import Fault
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
-from pyminuteman.controller.overrides import Overrides
-from pyminuteman.controller.status import EntryFault, Faults
+from pyminuteman.controller.operators.overrides import Overrides
+from pyminuteman.controller.status.snapshot import EntryFault, Faults
 
 _CLAIM: Final = "claim"
 _OVERRIDE: Final = "mark"

@@ -16,8 +16,8 @@ import trio
 from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman._util.time_slice import in_slices
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.event_messages import BackendChange, vip_events
-from pyminuteman.controller.host_outages import HostOutages
+from pyminuteman.controller.events.host_outages import HostOutages
+from pyminuteman.controller.events.messages import BackendChange, vip_events
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.state_times import StateTimes

@@ -6,19 +6,20 @@ It is taken in the node's loop, from references and small copies. :mod:`~pyminut
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from functools import cached_property
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
-from pyminuteman.controller.clones import Clone
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.kernel.status import KernelStatus
+from pyminuteman.controller.members.clones import Clone
+from pyminuteman.controller.members.names import Names
+from pyminuteman.controller.operators.drain_reports import DrainProgress
+from pyminuteman.controller.operators.overrides import Override, OverrideTarget
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.health.monitor import Health
 from pyminuteman.host.findings import StepStatus
@@ -62,32 +63,6 @@ class Moment:
     def now(self) -> str:
         """This moment, in RFC 3339."""
         return rfc3339(self.wall)
-
-
-@dataclass(frozen=True, slots=True)
-class Override:
-    """The author, time and reason of an override. ``at`` is in seconds of the epoch."""
-
-    by: str
-    at: float
-    reason: str = ""
-
-
-OverrideTarget: TypeAlias = NodeId | BackendTarget
-"""A node with all its backends; or a backend, behind one VIP or (with None) behind all."""
-
-
-class DrainProgress(NamedTuple):
-    """The progress of a drain.
-
-    Attributes:
-        connected: Nodes that still have connections to the target.
-        unknown: Nodes that have not reported yet; earlier versions never do.
-    """
-
-    drain: Override
-    connected: frozenset[NodeId] = frozenset()
-    unknown: frozenset[NodeId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,26 +228,3 @@ class Observation:
             for address in (record.endpoint.address, *record.addresses):
                 nodes.setdefault(address, record)
         return nodes
-
-
-class Names:
-    """Display names of nodes. Duplicates get the first digits of the id: ``web1 (8c0e1a2b)``."""
-
-    def __init__(self, records: Iterable[Record]) -> None:
-        self._records = tuple(records)
-
-    @cached_property
-    def _names(self) -> dict[str, str]:
-        """Built lazily: it is rarely needed, and there may be thousands of nodes."""
-        candidates = {record.id: (record.name, f"{record.name} ({record.id.short})") for record in self._records}
-        plain = Counter(name for name, _ in candidates.values())
-        with_id = Counter(longer for _, longer in candidates.values())
-        names: dict[str, str] = {}
-        for node, (name, longer) in candidates.items():
-            unique = longer if with_id[longer] == 1 else f"{name} ({node})"
-            names[str(node)] = name if plain[name] == 1 else unique
-        return names
-
-    def __call__(self, node: NodeId | str) -> str:
-        """A node's name, or its id if unknown."""
-        return self._names.get(str(node), str(node))

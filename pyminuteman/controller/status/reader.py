@@ -12,17 +12,19 @@ import trio
 from pyminuteman import __version__
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import Endpoint
-from pyminuteman.controller import drain_reports, removals
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
-from pyminuteman.controller.claims.faults import gather
 from pyminuteman.controller.floating.peers import PREFIX as FLOATING
 from pyminuteman.controller.floating.report import FloatingStatus, of_other_lans
-from pyminuteman.controller.isolation import isolation
 from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.loop import NodeRunner
+from pyminuteman.controller.members.isolation import isolation
+from pyminuteman.controller.operators import drain_reports, removals
+from pyminuteman.controller.operators.drain_reports import DrainProgress
+from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.outcomes import Outcome
-from pyminuteman.controller.status import DrainProgress, Faults, Moment, Observation, OverrideTarget, RunnerStatus, StoreSummary
+from pyminuteman.controller.status.faults import gather
+from pyminuteman.controller.status.snapshot import Faults, Moment, Observation, RunnerStatus, StoreSummary
 from pyminuteman.health.monitor import Health
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Scope, ServiceKey, ServiceStatistics

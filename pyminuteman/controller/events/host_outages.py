@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from pyminuteman._util.strings import counted
-from pyminuteman.controller.event_messages import EventMessage
+from pyminuteman.controller.events.messages import EventMessage
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Reason

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgpack
 
 from pyminuteman._util.packing import packb
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.overrides import drain_key
-from pyminuteman.controller.status import DrainProgress, Override, OverrideTarget
+from pyminuteman.controller.operators.overrides import Override, OverrideTarget, drain_key
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.membership.records import MSGPACK_CAPS
 from pyminuteman.vips.desired import DesiredState
@@ -27,6 +26,19 @@ REPORTED_SECONDS: Final = 86400.0
 
 Tables = Collection[Mapping[ServiceKey, ServiceStatistics]]
 """Kernel statistics, one mapping per network namespace."""
+
+
+class DrainProgress(NamedTuple):
+    """The progress of a drain.
+
+    Attributes:
+        connected: Nodes that still have connections to the target.
+        unknown: Nodes that have not reported yet; earlier versions never do.
+    """
+
+    drain: Override
+    connected: frozenset[NodeId] = frozenset()
+    unknown: frozenset[NodeId] = frozenset()
 
 
 def report_key(target: OverrideTarget) -> str:

@@ -7,8 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from pyminuteman._util.strings import counted
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.overrides import WEIGHT, Overrides
-from pyminuteman.controller.status import Override, OverrideTarget
+from pyminuteman.controller.operators.overrides import WEIGHT, Override, Overrides, OverrideTarget
 from pyminuteman.membership import (
     Conflict,
     LocalStall,

@@ -14,14 +14,13 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
 from pyminuteman._util.packing import packb
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, FIELDS_MAX, parse_key, plain_key
-from pyminuteman.controller.status import Override, OverrideTarget
 from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
 from pyminuteman.membership.records import MSGPACK_CAPS
@@ -36,6 +35,19 @@ _TEXT_MAX: Final = 500
 _VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, and the name of a VIP
 _FORGET_BATCH: Final = 100
 _MAX_TIME: Final = 253_402_300_800.0  # the year 10000, which no RFC 3339 time has
+
+
+@dataclass(frozen=True, slots=True)
+class Override:
+    """The author, time and reason of an override. ``at`` is in seconds of the epoch."""
+
+    by: str
+    at: float
+    reason: str = ""
+
+
+OverrideTarget: TypeAlias = NodeId | BackendTarget
+"""A node with all its backends; or a backend, behind one VIP or (with None) behind all."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,33 @@
+"""The names by which people are shown nodes. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from functools import cached_property
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.membership import Record
+
+
+class Names:
+    """Display names of nodes. Duplicates get the first digits of the id: ``web1 (8c0e1a2b)``."""
+
+    def __init__(self, records: Iterable[Record]) -> None:
+        self._records = tuple(records)
+
+    @cached_property
+    def _names(self) -> dict[str, str]:
+        """Built lazily: it is rarely needed, and there may be thousands of nodes."""
+        candidates = {record.id: (record.name, f"{record.name} ({record.id.short})") for record in self._records}
+        plain = Counter(name for name, _ in candidates.values())
+        with_id = Counter(longer for _, longer in candidates.values())
+        names: dict[str, str] = {}
+        for node, (name, longer) in candidates.items():
+            unique = longer if with_id[longer] == 1 else f"{name} ({node})"
+            names[str(node)] = name if plain[name] == 1 else unique
+        return names
+
+    def __call__(self, node: NodeId | str) -> str:
+        """A node's name, or its id if unknown."""
+        return self._names.get(str(node), str(node))

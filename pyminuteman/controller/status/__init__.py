@@ -1,0 +1,1 @@
+"""A node's status: the snapshot that users are shown, and how it is taken."""
