@@ -28,10 +28,10 @@ from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import ClusterNews, KernelTable, Results, Steering
 from pyminuteman.controller.backends.verdicts import Nodes
+from pyminuteman.controller.claims.delegation import Delegation
 from pyminuteman.controller.claims.orphans import REVIEW_SECONDS, Orphans
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
 from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
-from pyminuteman.controller.claims.standby import Standby
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.intentions import Intentions
@@ -81,7 +81,7 @@ class Controller:
         self.steering = Steering(states, permitted=self._permitted, store=store, has_daemon=self.has_daemon)
         self.tags: Mapping[str, str] = {}
         self.orphans = Orphans(store, builder.claims)
-        self.standby = Standby(store)
+        self.delegation = Delegation(store)
         self._store = store
         self._builder = builder
         self._table = builder.table
@@ -134,7 +134,7 @@ class Controller:
     def again_at(self) -> float:
         """When to :meth:`look` again without any news."""
         is_timed = self.orphans.kept or self._dismissed or self._withdrawing
-        return min(self.steering.again_at, self.standby.again_at, self._looked_at + REVIEW_SECONDS if is_timed else inf)
+        return min(self.steering.again_at, self.delegation.again_at, self._looked_at + REVIEW_SECONDS if is_timed else inf)
 
     # Publishing
 
@@ -159,9 +159,9 @@ class Controller:
             judge=self._builder,
             memory=self._claim_cache,
         )
-        digests = self.standby.follow({name: reading.digest for name, reading in claims.readings.items()}, self._live)
+        digests = self.delegation.follow({name: reading.digest for name, reading in claims.readings.items()}, self._live)
         for name, reading in claims.readings.items():
-            (claims.local if name in self.standby.sources else claims.published).add_all(reading.entries)
+            (claims.local if name in self.delegation.sources else claims.published).add_all(reading.entries)
         claims.published.entries.update(digests)
         return claims
 
@@ -278,7 +278,7 @@ class Controller:
             self._builder.set_hosts(chain.from_iterable(self._agents.values()))
             self._live = {node: self._agents[node] for node, member in members.items() if member.status is MemberStatus.ALIVE}
             self._table.set_near(hosts_with_tags(members, self.tags))
-        self.standby.review(self._live, now)
+        self.delegation.review(self._live, now)
         ignored = self.forgotten - members.keys() - {me}
         ended = [claim for (node, _), claim in self.orphans.kept.items() if node in ignored]
         if ignored != self._reader.ignored:

@@ -29,11 +29,11 @@ from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.backends.signs_of_life import OpenConnections
 from pyminuteman.controller.backends.steering import CheckKey, KernelTable
+from pyminuteman.controller.claims.delegation import PREFIX as READINGS
 from pyminuteman.controller.claims.entries import PREFIXES
 from pyminuteman.controller.claims.orphans import PREFIX as ORPHANS
 from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
-from pyminuteman.controller.claims.standby import PREFIX as READINGS
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
@@ -290,9 +290,9 @@ class NodeRunner:
         sources = self._sources
         snapshots = sources.snapshots()
         claims = await in_slices(self.controller.own_claims(snapshots))
-        standing_by = self.controller.standby.sources
+        delegated = self.controller.delegation.sources
         listed = [
-            ListedVIPs(name, sources.health_of(name), vips, name not in standing_by) for name, vips in claims.accepted.items()
+            ListedVIPs(name, sources.health_of(name), vips, name not in delegated) for name, vips in claims.accepted.items()
         ]
         await in_slices(self._steering.follow(listed, sources.policy))
         written = removals.written_entry(snapshots, self.store.get(self.store.me, removals.WRITTEN) or b"")
@@ -424,7 +424,7 @@ class NodeRunner:
             self._steering.outline(),
             controller.orphans.entries,
             self._builder.changed_verdicts,
-            controller.standby.sources,
+            controller.delegation.sources,
         )
         if to_publish != self._last_published:
             self._last_published = to_publish

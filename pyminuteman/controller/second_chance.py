@@ -27,7 +27,7 @@ from pyminuteman.controller.kernel.stale_flows import FlowChanges
 from pyminuteman.host.conntrack import delete_flows
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import StepStatus
-from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.nfnetlink import RawEndpoint
 from pyminuteman.host.options import EngineName
 from pyminuteman.host.second_chance.filter import RetryFilter
 from pyminuteman.host.second_chance.listener import Failure, Listener
@@ -119,8 +119,8 @@ class SecondChance:
         chances = self._chances
         before, after = map(_with_second_chance, differing(chances.resolutions, state.resolutions))
         if audit or before != after or served is not self._served:
-            for place in before:
-                del chances.services[place]
+            for endpoint in before:
+                del chances.services[endpoint]
             chances.services |= after
             self._must_audit |= audit
             self._rules_changed.set()
@@ -183,7 +183,7 @@ class SecondChance:
             if not self._rules_changed.is_set():
                 self._rules_written.set()
 
-    async def _tracked(self, services: frozenset[Place]) -> frozenset[Place]:
+    async def _tracked(self, services: frozenset[RawEndpoint]) -> frozenset[RawEndpoint]:
         """The services, or none if rules could not see their connections."""
         was_untracked, read = self._is_untracked, partial(read_sysctl, _CONNTRACK, self._netns)
         self._is_untracked = bool(services) and await trio.to_thread.run_sync(read, limiter=self._limiter) == "0"
@@ -191,7 +191,7 @@ class SecondChance:
             self._announce("second_chance", STEP, _UNTRACKED)
         return frozenset() if self._is_untracked else services
 
-    async def _write_rules(self, services: frozenset[Place]) -> None:
+    async def _write_rules(self, services: frozenset[RawEndpoint]) -> None:
         is_audit, self._must_audit = self._must_audit, False
         if self._filter is not None:
             if is_audit:
@@ -283,7 +283,7 @@ class SecondChance:
         self._emit(kind, ": ".join(filter(None, (self._name, step, text))), {"namespace": self._name})
 
 
-def _with_second_chance(resolutions: Mapping[VIPKey, Resolution]) -> dict[Place, VIPKey]:
+def _with_second_chance(resolutions: Mapping[VIPKey, Resolution]) -> dict[RawEndpoint, VIPKey]:
     return {
         (service.key.address, service.key.port): key
         for key, resolution in resolutions.items()

@@ -25,8 +25,8 @@ _SEEN_REPLY: Final = 1 << 1
 _FILTER_BY_PROTOCOL: Final = Struct("=I").pack(1 << 3)
 """CTA_FILTER_F_CTA_PROTO_NUM of ``net/netfilter/nf_internals.h``, which is in the host's byte order."""
 
-Place = tuple[str, int]
-"""An address and a port."""
+RawEndpoint = tuple[str, int]
+"""An address and a port, without the checks of :class:`~pyminuteman.addresses.Endpoint`."""
 
 
 class Flow(NamedTuple):
@@ -39,9 +39,9 @@ class Flow(NamedTuple):
     """
 
     protocol: int
-    client: Place
-    target: Place
-    server: Place
+    client: RawEndpoint
+    target: RawEndpoint
+    server: RawEndpoint
     has_reply: bool = False
     identity: bytes = b""
 
@@ -68,7 +68,7 @@ def flow_of(entry: dict[int, bytes]) -> Flow | None:
     return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity)
 
 
-def _tuple(data: bytes) -> tuple[int, Place, Place]:
+def _tuple(data: bytes) -> tuple[int, RawEndpoint, RawEndpoint]:
     parts = attributes(data)
     ip, ports = attributes(parts[_TUPLE_IP]), attributes(parts[_TUPLE_PROTOCOL])
     first = 1 if 1 in ip else 3  # the source address of IPv4, or of IPv6

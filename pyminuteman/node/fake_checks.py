@@ -36,7 +36,7 @@ class FakeChecks:
 
     def probe(self, probe: Probe) -> Check:
         """What to run for a probe."""
-        return self._answer(check_of(probe), told=self._told.get((probe.place.address, probe.place.port)))
+        return self._answer(check_of(probe), told=self._told.get((probe.endpoint.address, probe.endpoint.port)))
 
     def check(self, runner: NodeRunner, check: Check) -> Check:
         """What to run in place of a health check."""
@@ -54,5 +54,5 @@ class FakeChecks:
 
 def _checks_of(runner: NodeRunner, key: BackendKey) -> list[Check]:
     """A check does not tell whose it is: it may run a program, or go to another port."""
-    targets = (runner.check_of(vip.key, backend) for vip, backend in runner.prober.states.placed_at(key))
+    targets = (runner.check_of(vip.key, backend) for vip, backend in runner.prober.states.backends_at(key))
     return [target.check for target in targets if target is not None]

@@ -14,7 +14,7 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, Place
+from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, NamespaceSpec
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.resets import Resets
@@ -42,7 +42,7 @@ def namespaces(config: Configuration, emit: Emit, prober: Prober) -> Namespaces 
     )
 
 
-def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, place: Place) -> ManagedNamespace:
+def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, spec: NamespaceSpec) -> ManagedNamespace:
     """Build the reconciler and set-up of a namespace.
 
     Its packet filter gets only the MSS clamp and the second chance: connections come from the namespace's own address, and it routes
@@ -52,17 +52,17 @@ def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, place: 
     own = host_settings(config)
     is_silent = own.announce == "none"
     inside = replace(own, masquerade="none", portmap_bypass=False) if is_silent else replace(own, announce="inside")
-    setup = HostSetup(inside, netns=place.path) if host.setup else None
+    setup = HostSetup(inside, netns=spec.path) if host.setup else None
 
     kept = reconciler(
         config,
         emit=emit,
-        name=place.name,
+        name=spec.name,
         host=setup,
         prober=prober,
-        netns=place.path,
-        ledger=place.ledger,
-        limiter=place.limiter,
+        netns=spec.path,
+        ledger=spec.ledger,
+        limiter=spec.limiter,
     )
     return ManagedNamespace(kept, setup)
 

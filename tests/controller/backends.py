@@ -57,14 +57,16 @@ class Network:
         return any(news)
 
     def _begin(self, probe: Probe) -> None:
-        result = self.answers.get(probe.place, self.answers.get(probe.place.address, self.answers.get(probe.path, PASSED)))
+        result = self.answers.get(
+            probe.endpoint, self.answers.get(probe.endpoint.address, self.answers.get(probe.path, PASSED))
+        )
         if probe.is_ack:
-            result = self.acks.get(probe.place, result)
+            result = self.acks.get(probe.endpoint, result)
         if probe.refusal_passes and result is REFUSED:
             result = PASSED
         if probe.refusal_passes and result is SILENT and self.is_unreachable:
             result = REFUSED
-        delay = inf if result is SILENT else self.delays.get(probe.place, 0.001)
+        delay = inf if result is SILENT else self.delays.get(probe.endpoint, 0.001)
         if delay < probe.timeout_seconds:
             self._running.append((self.now + delay, self._probes.record, probe, result))
             return
@@ -73,7 +75,7 @@ class Network:
             self._running.append((self.now + delay, self._probes.record_late, probe, result))
 
     def times(self, place: BackendKey) -> list[float]:
-        return [at for at, probe in self.probed if probe.place == place]
+        return [at for at, probe in self.probed if probe.endpoint == place]
 
 
 class Host(Network):
@@ -106,7 +108,7 @@ class Host(Network):
 
     def reports(self, result: Result, *numbers: int) -> None:
         for number in numbers:
-            for vip, found in self.states.placed_at(key(number)):
+            for vip, found in self.states.backends_at(key(number)):
                 self.states.suspect(vip, [found], result, self.now)
 
     def run(self, seconds: float) -> None:

@@ -135,7 +135,7 @@ def test_a_repeated_syn_has_its_backend_probed() -> None:
     kernel.chances.unanswered(Attempt(("10.9.9.9", 1), ("10.0.0.1", 80)), kernel.now)
     kernel.chances.unanswered(Attempt(("10.9.9.9", 1), VIP_PLACE), kernel.now)
     kernel.run(1)
-    assert {probe.place.address for _, probe in kernel.probed} == {"10.0.0.1", HERE}
+    assert {probe.endpoint.address for _, probe in kernel.probed} == {"10.0.0.1", HERE}
 
 
 def test_a_connection_is_counted_once_and_held_refusals_can_be_released() -> None:

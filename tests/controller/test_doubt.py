@@ -231,22 +231,22 @@ def test_no_backend_that_answers_waits_while_fewer_than_half_are_in_use() -> Non
 # Roles
 
 
-def test_a_failing_backend_of_a_primarys_vip_is_a_standby_while_it_accepts_connections() -> None:
+def test_a_failing_backend_of_a_primarys_vip_is_a_replica_while_it_accepts_connections() -> None:
     host = Host(web(3, **STRICT))
 
-    def standbys() -> list[int]:
+    def replicas() -> list[int]:
         return [int(one.backend.address[7:]) for one in host.state.exclusions if one.has_other_role]
 
     host.knows(of_vips={(WEB, key(1)): GOOD, (WEB, key(2)): BAD, (WEB, key(3)): BAD})
-    assert standbys() == [2, 3]
+    assert replicas() == [2, 3]
     host.answers[key(3)] = REFUSED
     host.run(3)
-    assert standbys() == [2]
+    assert replicas() == [2]
     host.knows(of_vips=dict.fromkeys(host.known.of_vips, BAD))
-    assert standbys() == [], "without a primary, nothing is well"
+    assert replicas() == [], "without a primary, nothing is well"
     host.claim(web(3))
     host.knows(of_vips={(WEB, key(1)): GOOD, (WEB, key(2)): BAD})
-    assert standbys() == [], "an ordinary VIP expects all its backends to pass"
+    assert replicas() == [], "an ordinary VIP expects all its backends to pass"
 
 
 @pytest.mark.parametrize(("settings", "has_other_role"), [({}, False), (STRICT, True)])

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, Place
+from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, NamespaceSpec
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.host.findings import Severity
@@ -206,25 +206,25 @@ class Bench:
     def texts(self, kind: str = "namespace") -> list[str]:
         return [text for one, text in self.told if one == kind]
 
-    def make(self, place: Place) -> ManagedNamespace:
-        if place.name in self.unmade:
+    def make(self, spec: NamespaceSpec) -> ManagedNamespace:
+        if spec.name in self.unmade:
             raise OSError("no memory")
-        kernel = self.kernels.setdefault(Path(place.path).stat().st_ino, Kernel())
+        kernel = self.kernels.setdefault(Path(spec.path).stat().st_ino, Kernel())
 
         def open_table(scope: Scope, drain: DrainPolicy | None) -> IPVSTable:
-            self.opened.append(place.name)
-            if place.name in self.stuck:
-                self.stuck[place.name].wait(30)
-            if place.name in self.broken:
+            self.opened.append(spec.name)
+            if spec.name in self.stuck:
+                self.stuck[spec.name].wait(30)
+            if spec.name in self.broken:
                 raise IPVSUnavailableError("there is no IPVS in there")
             return IPVSTable(scope=scope, drain=drain, backend=kernel)
 
         options = ReconcilerOptions(
             scope=MANAGED, drain_seconds=0, max_loss_percent=self.max_loss_percent, on_exit=self.on_exit
         )
-        ledger = Ledger(place.ledger, boot="this")
+        ledger = Ledger(spec.ledger, boot="this")
         return ManagedNamespace(
-            Reconciler(place.name, open_table=open_table, ledger=ledger, options=options, emit=self.emit, limiter=place.limiter)
+            Reconciler(spec.name, open_table=open_table, ledger=ledger, options=options, emit=self.emit, limiter=spec.limiter)
         )
 
     def has(self, namespace: Inside) -> bool:

@@ -199,7 +199,7 @@ def test_a_container_of_this_host_is_probed_where_the_kernel_reaches_it() -> Non
     inside = BackendKey("172.17.0.2", 80)
     host = Host(VIP(WEB, (backend(1), Backend(HERE, 8080, agent=HERE, local=inside))))
     host.answers[inside] = REFUSED
-    ((vip, found),) = host.states.placed_at(inside)
+    ((vip, found),) = host.states.backends_at(inside)
     host.states.suspect(vip, [found], REFUSED, host.now)
     host.run(0.1)
     assert host.out() == {100: "ejected"}
@@ -216,7 +216,7 @@ def test_a_host_whose_daemon_has_died_keeps_serving_after_one_probe() -> None:
     host.run(0.01)
     assert host.out() == {}
     host.run(50)
-    assert {probe.place for _, probe in host.probed} == {key(1, DAEMON_PORT)}
+    assert {probe.endpoint for _, probe in host.probed} == {key(1, DAEMON_PORT)}
     assert host.states.hosts.unattended == set()
     host.run(15)
     assert host.states.hosts.unattended == {"10.0.0.1"}

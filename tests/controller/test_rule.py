@@ -55,7 +55,7 @@ def test_hosts(gossip, probe, has_lasted, reach) -> None:
     ],
 )
 def test_backends(seen, context, trouble) -> None:
-    probes = BackendProbes(place=key(1), **{"result": SILENT, **seen})
+    probes = BackendProbes(endpoint=key(1), **{"result": SILENT, **seen})
     others = {name: value for name, value in context.items() if name not in {"siblings", "well"}}
     siblings = Siblings(context.get("siblings", GOOD), context.get("well", False))
     before = asdict(probes)

@@ -24,7 +24,7 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.nudges import WAIT_SECONDS, Nudges
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.results import Result
-from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.nfnetlink import RawEndpoint
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.ipvs import ForwardingMethod, Protocol
@@ -55,7 +55,7 @@ class _Held(NamedTuple):
 
 
 class _Tried(NamedTuple):
-    servers: tuple[Place, ...]
+    servers: tuple[RawEndpoint, ...]
     at: float
 
 
@@ -79,14 +79,14 @@ class Chances:
     """
 
     def __init__(self, states: BackendStates) -> None:
-        self.services: dict[Place, VIPKey] = {}
+        self.services: dict[RawEndpoint, VIPKey] = {}
         self.resolutions: Mapping[VIPKey, Resolution] = {}
         self.counts = dict.fromkeys(COUNTERS, 0)
         self.untold: Counter[BackendKey] = Counter()
         self.nudges = Nudges()
         self._states = states
-        self._held: dict[tuple[Place, tuple[VIPKey, ...]], list[_Held]] = {}
-        self._tried: dict[Place, _Tried] = {}
+        self._held: dict[tuple[RawEndpoint, tuple[VIPKey, ...]], list[_Held]] = {}
+        self._tried: dict[RawEndpoint, _Tried] = {}
         """By client, the oldest first."""
         self._roll_calls: dict[VIPKey, _RollCall] = {}
 
@@ -100,10 +100,10 @@ class Chances:
         vip, own = self._vip_at(attempt.server), self._states.table.own_addresses
         if vip is None:
             self.counts["repeated_syns"] += 1
-            placed = self._placed(attempt.server)
+            vip_backends = self._backends_at(attempt.server)
         else:  # IPVS has yet to see it. It is reported again on its way out, unless its backend is this host itself.
-            placed = [(vip, backend) for backend in vip.backends if backend.address in own or backend.agent in own]
-        for vip, backend in placed:
+            vip_backends = [(vip, backend) for backend in vip.backends if backend.address in own or backend.agent in own]
+        for vip, backend in vip_backends:
             self._states.suspect(vip, [backend], Result.SILENT, now)
 
     def refused(self, attempt: Attempt, packet: bytes, now: float, *, is_icmp: bool = False) -> bool:
@@ -113,12 +113,14 @@ class Chances:
             self._states.suspect(vip, vip.backends, Result.SILENT, now)
             vips = [vip.key]
         else:
-            placed = self._placed(attempt.server)
-            for vip, backend in placed[:1]:
+            vip_backends = self._backends_at(attempt.server)
+            for vip, backend in vip_backends[:1]:
                 # Two refusals for one connection mean that many backends have stopped. Its chances would not last to find them.
                 suspects = vip.backends if self._earlier(attempt, now) else [backend]
                 self._states.suspect(vip, suspects, Result.REFUSED, now)
-            vips = [vip.key for vip, backend in placed if self._is_in_use(vip, backend)] or [vip.key for vip, _ in placed]
+            vips = [vip.key for vip, backend in vip_backends if self._is_in_use(vip, backend)] or [
+                vip.key for vip, _ in vip_backends
+            ]
         if not vips or len(self._earlier(attempt, now)) >= CHANCES_MAX:
             self.counts["passed"] += 1
             return False
@@ -161,11 +163,11 @@ class Chances:
         held, self._held = self._held, {}
         return [one.packet for waiting in held.values() for one in waiting]
 
-    def moved(self, attempt: Attempt, service: Place, now: float) -> None:
+    def moved(self, attempt: Attempt, service: RawEndpoint, now: float) -> None:
         """Note a connection that was waiting for a backend when that was taken out, now that its conntrack entry is deleted."""
         if service in self.services:
             self.nudges.add(attempt, (self.services[service],), now)
-            if any(backend.agent in self._states.hosts.reach for _, backend in self._placed(attempt.server)):
+            if any(backend.agent in self._states.hosts.reach for _, backend in self._backends_at(attempt.server)):
                 self._call_the_roll(self.services[service], attempt, now)
         if attempt.server not in self._earlier(attempt, now):  # one that an ICMP error has refused is counted already
             self._retry(attempt, now)
@@ -200,13 +202,13 @@ class Chances:
                 return True
         return False
 
-    def _alternatives(self, server: Place, keys: tuple[VIPKey, ...], since: float) -> _Alternatives:
+    def _alternatives(self, server: RawEndpoint, keys: tuple[VIPKey, ...], since: float) -> _Alternatives:
         states, refuser = self._states, BackendKey(*server)
 
         def has_refused(backend: Backend) -> bool:
             """The backend that has refused is no alternative, unless it has answered a probe since."""
             probes = states.probes.backends.get(backend.key)
-            return probes is not None and probes.place == refuser and probes.checked_at < since
+            return probes is not None and probes.endpoint == refuser and probes.checked_at < since
 
         vips = filter(None, map(states.table.vips.get, keys))
         return [(vip, [one for one in states.usable(vip, refuser.address) if not has_refused(one)]) for vip in vips]
@@ -226,18 +228,18 @@ class Chances:
         probed = self._states.probes.backends
         return any(one.key not in probed or not probed[one.key].fails for _, backends in others for one in backends)
 
-    def _vip_at(self, place: Place) -> VIP | None:
-        key = self.services.get(place)
+    def _vip_at(self, endpoint: RawEndpoint) -> VIP | None:
+        key = self.services.get(endpoint)
         return None if key is None else self._states.table.vips.get(key)
 
-    def _placed(self, server: Place) -> list[tuple[VIP, Backend]]:
-        return [(vip, backend) for vip, backend in self._states.placed_at(BackendKey(*server)) if has_second_chance(vip)]
+    def _backends_at(self, server: RawEndpoint) -> list[tuple[VIP, Backend]]:
+        return [(vip, backend) for vip, backend in self._states.backends_at(BackendKey(*server)) if has_second_chance(vip)]
 
     def _is_in_use(self, vip: VIP, backend: Backend) -> bool:
         resolution = self.resolutions.get(vip.key)
         return resolution is not None and all(exclusion.backend != backend.key for exclusion in resolution.exclusions)
 
-    def _earlier(self, attempt: Attempt, now: float) -> tuple[Place, ...]:
+    def _earlier(self, attempt: Attempt, now: float) -> tuple[RawEndpoint, ...]:
         """The backends that this connection has been taken away from."""
         while self._tried:
             oldest = next(iter(self._tried))
@@ -252,7 +254,7 @@ class Chances:
         self._tried.pop(attempt.client, None)
         self._tried[attempt.client] = _Tried(servers, now)
         self.counts["retried"] += 1
-        for _, backend in self._placed(attempt.server)[:1]:
+        for _, backend in self._backends_at(attempt.server)[:1]:
             self._states.retried[backend.key] += 1
             self.untold[backend.key] += 1
 

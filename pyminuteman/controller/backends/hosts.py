@@ -134,8 +134,8 @@ class HostStates:
         self.unattended = frozenset(unattended)
 
     def _probe(self, daemon: BackendKey, now: float) -> HostProbes:
-        placed = list(self._table.backends_on(daemon.address))
-        return self._probes.host(daemon, _probeable(placed), now, seen=(backend.key for _, backend in placed))
+        vip_backends = list(self._table.backends_on(daemon.address))
+        return self._probes.host(daemon, _probeable(vip_backends), now, seen=(backend.key for _, backend in vip_backends))
 
     def _has_or_had_backends(self, address: str, now: float) -> bool:
         if address in self._table.agents:
@@ -150,7 +150,7 @@ class HostStates:
         return True
 
 
-def _probeable(placed: Iterable[tuple[VIP, Backend]]) -> list[BackendKey]:
+def _probeable(vip_backends: Iterable[tuple[VIP, Backend]]) -> list[BackendKey]:
     """The TCP backends, each once and in order. Plain tuples are hashed and compared several times faster than keys."""
-    keys = {(backend.address, backend.port): backend.key for vip, backend in placed if vip.key.protocol is Protocol.TCP}
-    return [keys[place] for place in sorted(keys)]
+    keys = {(backend.address, backend.port): backend.key for vip, backend in vip_backends if vip.key.protocol is Protocol.TCP}
+    return [keys[endpoint] for endpoint in sorted(keys)]

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
-from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.nfnetlink import RawEndpoint
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.vips.model import VIPKey
@@ -39,7 +39,7 @@ class _InUse(NamedTuple):
     """The backends that get new connections, by the address and port of their service."""
 
     resolution: Resolution
-    backends: Mapping[Place, frozenset[Place]]
+    backends: Mapping[RawEndpoint, frozenset[RawEndpoint]]
 
 
 class Nudges:
@@ -85,7 +85,7 @@ class Nudges:
             self._in_use.clear()
         return nudges
 
-    def _services_without(self, server: Place, resolution: Resolution) -> list[Place]:
+    def _services_without(self, server: RawEndpoint, resolution: Resolution) -> list[RawEndpoint]:
         """The services of a VIP that would send a SYN to another backend than this one."""
         services = []
         for service, backends in self._backends_in_use(resolution).items():
@@ -95,7 +95,7 @@ class Nudges:
                 services.append(service)
         return services
 
-    def _backends_in_use(self, resolution: Resolution) -> Mapping[Place, frozenset[Place]]:
+    def _backends_in_use(self, resolution: Resolution) -> Mapping[RawEndpoint, frozenset[RawEndpoint]]:
         """Remembered, so that many connections to a large VIP do not each search it."""
         known = self._in_use.get(resolution.vip.key)
         if known is None or known.resolution is not resolution:

@@ -28,7 +28,7 @@ _LISTENING_MAX: Final = 256
 
 def check_of(probe: Probe) -> Check:
     """The check that makes a probe."""
-    address, port = probe.place.address, probe.place.port
+    address, port = probe.endpoint.address, probe.endpoint.port
     if probe.asks_for_any_sign:
         return SignOfLife(address, port, probe.is_ack)
     if probe.path:

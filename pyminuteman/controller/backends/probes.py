@@ -53,7 +53,7 @@ class Probe(NamedTuple):
 
     subject: BackendKey | str
     of: BackendProbes | HostProbes
-    place: BackendKey
+    endpoint: BackendKey
     began_at: float
     timeout_seconds: float
     path: str = ""
@@ -96,12 +96,12 @@ class Probes:
 
     # Reasons to probe
 
-    def backend(self, key: BackendKey, place: BackendKey, round_trip_seconds: float | None = None) -> BackendProbes:
+    def backend(self, key: BackendKey, endpoint: BackendKey, round_trip_seconds: float | None = None) -> BackendProbes:
         """The probes of a backend; made if there are none. A check's round trip counts until a probe has measured one."""
         probes = self.backends.get(key)
         if probes is None:
-            probes = self.backends[key] = BackendProbes(place=place)
-        probes.place = place
+            probes = self.backends[key] = BackendProbes(endpoint=endpoint)
+        probes.endpoint = endpoint
         if round_trip_seconds is not None and not probes.has_answered:
             probes.round_trip_seconds = round_trip_seconds
         return probes
@@ -278,7 +278,7 @@ class Probes:
             path = probes.own_path
         if path:
             timeout = max(timeout, self.policy.timeout_seconds)
-        return Probe(subject, probes, probes.place, now, timeout, path)
+        return Probe(subject, probes, probes.endpoint, now, timeout, path)
 
     def _record_backend(self, probes: BackendProbes, probe: Probe, result: Result, now: float, *, is_late: bool) -> bool:
         before = _outline(probes)

@@ -43,7 +43,7 @@ class BackendProbes(Scheduled):
     """The probes of one backend.
 
     Attributes:
-        place: Where this host's kernel sends its connections.
+        endpoint: Where this host's kernel sends its connections.
         streak: The results in a row that passed, or that failed, like the last.
         has_answered: Whether a probe has ever passed.
         must_prove: Whether it is out until a probe passes.
@@ -57,7 +57,7 @@ class BackendProbes(Scheduled):
         is_flap: Whether its present failure may count as a flap.
     """
 
-    place: BackendKey
+    endpoint: BackendKey
     result: Result | None = None
     reason: str = ""
     streak: int = 0

@@ -26,10 +26,10 @@ def of_other_vips(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> f
     return frozenset(found)
 
 
-def possible_standbys(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> set[Pair]:
+def possible_replicas(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> set[Pair]:
     """The failing backends of the TCP VIPs that look like a primary's: they refuse when all fail, and one backend passes.
 
-    Such a backend is a standby if it accepts connections.
+    Such a backend is a replica if it accepts connections.
     """
     passing = Counter(vip for vip, _ in _with_verdict(verdicts, Verdict.GOOD))
     found: set[Pair] = set()

@@ -91,7 +91,7 @@ class BackendStates:
         self._known = Knowledge()
         self._last = Adjustments()
         self._reports: dict[Pair, str | None] = {}
-        self._standbys: set[Pair] = set()
+        self._replicas: set[Pair] = set()
         self._timing_out: set[BackendKey] = set()
         """The backends whose default check fails in a way that overload can explain too."""
         self._good_siblings: dict[tuple[VIPKey, bool], bool] = {}
@@ -105,7 +105,7 @@ class BackendStates:
         self._decide_hosts(now)
         self._follow_reports()
         self._follow_checks(now)
-        self._standbys = roles.possible_standbys(known.of_vips, self.table)
+        self._replicas = roles.possible_replicas(known.of_vips, self.table)
         self._watch(now)
         troubles: dict[BackendTarget, Trouble] = dict(known.unadmitted.items())
         unhealthy: set[Pair] = set()
@@ -119,7 +119,7 @@ class BackendStates:
                 if is_unhealthy:
                     unhealthy.add((vip_key, key))
         self._count_ejections(troubles, unhealthy)
-        other_roles = roles.of_other_vips(known.of_vips, self.table) | set(filter(self._accepts_connections, self._standbys))
+        other_roles = roles.of_other_vips(known.of_vips, self.table) | set(filter(self._accepts_connections, self._replicas))
         self._last = replace(known.operator, unhealthy=frozenset(unhealthy), troubles=troubles, other_roles=other_roles)
         return self._last
 
@@ -214,7 +214,7 @@ class BackendStates:
     def _to_watch(self) -> Iterable[tuple[VIP, Backend, str | None]]:
         if not self.shares_paths_of_clients:
             return
-        for vip_key, key in self._standbys:  # a standby that has stopped is a problem
+        for vip_key, key in self._replicas:  # a replica that has stopped is a problem
             vip = self.table.vips[vip_key]
             yield vip, self.table.backend(vip.key, key), None
         for vip in map(self.table.vips.__getitem__, self.table.routed):  # their replies do not pass this host
@@ -402,12 +402,12 @@ class BackendStates:
                 found.add(key)
         return found
 
-    def placed_at(self, place: BackendKey) -> list[tuple[VIP, Backend]]:
-        """The backends that this host's kernel reaches at a place, each with its VIP."""
+    def backends_at(self, endpoint: BackendKey) -> list[tuple[VIP, Backend]]:
+        """The backends that this host's kernel reaches at an endpoint, each with its VIP."""
         table = self.table
-        placed = [(table.vips[key], table.backend(key, place)) for key in table.vips_with(place)]
+        vip_backends = [(table.vips[key], table.backend(key, endpoint)) for key in table.vips_with(endpoint)]
         here = (pair for address in table.own_addresses for pair in table.backends_on(address))
-        return placed or [(vip, backend) for vip, backend in here if backend.local == place]
+        return vip_backends or [(vip, backend) for vip, backend in here if backend.local == endpoint]
 
     def _tcp_vips_with(self, key: BackendKey) -> list[VIP]:
         return [self.table.vips[vip] for vip in self.table.vips_with(key) if vip.protocol is Protocol.TCP]

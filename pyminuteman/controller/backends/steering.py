@@ -138,8 +138,8 @@ class Steering:
             return None
         target = self._targets.listed(backend)
         if target is None:
-            placed = self._placed(backend, self._table.vips[vip]) if vip in self._table.vips else backend
-            target = default_target(self._health, placed, self._own_addresses)
+            prepared = self._for_default_check(backend, self._table.vips[vip]) if vip in self._table.vips else backend
+            target = default_target(self._health, prepared, self._own_addresses)
         return None if target is None else self._permitted(target)
 
     def has_default_check(self, backend: Backend) -> bool:
@@ -158,16 +158,16 @@ class Steering:
 
     def _backends_here(self) -> list[Backend]:
         """The backends on this host that have the default check, whoever claims them."""
-        placed = chain.from_iterable(self._table.backends_on(address) for address in self._table.own_addresses)
+        vip_backends = chain.from_iterable(self._table.backends_on(address) for address in self._table.own_addresses)
         others = self.verdicts.current
         return [
-            self._placed(backend, vip)
-            for vip, backend in placed
+            self._for_default_check(backend, vip)
+            for vip, backend in vip_backends
             if vip.key.protocol is Protocol.TCP
             if (vip.key, backend.key) not in others
         ]
 
-    def _placed(self, backend: Backend, vip: VIP) -> Backend:
+    def _for_default_check(self, backend: Backend, vip: VIP) -> Backend:
         """A backend of the table, prepared so that the port of the default check is not looked for on its container's host."""
         return with_container(backend, vip) if self._health.default_check.port else backend
 
@@ -252,8 +252,8 @@ class Steering:
         return found
 
     def _inherit(self, vip: VIP, backend: Backend, services: Iterable[Mapping[BackendKey, int]], now: float) -> bool:
-        place = place_of_backend(vip, backend, self._table.own_addresses)
-        weights = [rows[place] for rows in services if place in rows]
+        endpoint = place_of_backend(vip, backend, self._table.own_addresses)
+        weights = [rows[endpoint] for rows in services if endpoint in rows]
         is_in_use = any(weights)
         self._admission.found((vip.key, backend.key), is_in_use=is_in_use)
         if not is_in_use and backend.weight:

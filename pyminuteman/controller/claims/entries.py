@@ -114,12 +114,12 @@ def encode(claims: Iterable[Claim]) -> dict[str, bytes]:
         for backend in vip.backends:
             local = None if backend.local is None else [backend.local.address, backend.local.port]
             vouched = backend_addresses(backend) <= claim.vouched
-            place = f"{head}/{backend.address}/{backend.port}"
-            entries[place] = packb([0 if backend.backup else backend.weight, backend.agent, local, vouched])
+            backend_key = f"{head}/{backend.address}/{backend.port}"
+            entries[backend_key] = packb([0 if backend.backup else backend.weight, backend.agent, local, vouched])
             if backend.backup:
-                entries[BACKUP + place.removeprefix(PREFIX)] = packb(backend.weight)
+                entries[BACKUP + backend_key.removeprefix(PREFIX)] = packb(backend.weight)
             if backend.is_halted:
-                entries[HALTED + place.removeprefix(PREFIX)] = packb(True)
+                entries[HALTED + backend_key.removeprefix(PREFIX)] = packb(True)
     return entries
 
 
@@ -189,8 +189,8 @@ def decode_head(value: bytes) -> _Head:
 @lru_cache(maxsize=_DECODED_KEPT)
 def decode_backend(key: str, value: bytes) -> _Row:
     """Decode a backend entry, or raise ValueError."""
-    _, _, place = key.removeprefix(PREFIX).partition("/")
-    address, _, digits = place.rpartition("/")
+    _, _, endpoint = key.removeprefix(PREFIX).partition("/")
+    address, _, digits = endpoint.rpartition("/")
     port = parse_digits(digits)
     fields = _unpack(value, _BACKEND_FIELDS)
     weight, agent, local, vouched = fields[:_BACKEND_FIELDS]
@@ -270,10 +270,10 @@ def _with_options(settings: VIPSettings, options: Mapping[str, Any]) -> VIPSetti
     return settings
 
 
-def _with_extras(backend: Backend, place: str, extras: Mapping[str, Any]) -> Backend:
-    if HALTED + place in extras:
+def _with_extras(backend: Backend, suffix: str, extras: Mapping[str, Any]) -> Backend:
+    if HALTED + suffix in extras:
         backend = replace(backend, is_halted=True)
-    return replace(backend, weight=extras[BACKUP + place], backup=True) if BACKUP + place in extras else backend
+    return replace(backend, weight=extras[BACKUP + suffix], backup=True) if BACKUP + suffix in extras else backend
 
 
 def _unpack(value: bytes, min_fields: int) -> list[Any]:
@@ -398,8 +398,8 @@ class ClaimTable:
 
     def claims_by(self, owner: NodeId, source: str | None = None) -> list[Claim]:
         """One node's claims from one source, or with None from all. Orphans are left out."""
-        places = [place for place in self._by_owner.get(owner, ()) if source in {None, self._heads[place].source}]
-        return [self._claim(claim_id) for claim_id in sorted(places) if claim_id not in self._orphans]
+        ids = [claim_id for claim_id in self._by_owner.get(owner, ()) if source in {None, self._heads[claim_id].source}]
+        return [self._claim(claim_id) for claim_id in sorted(ids) if claim_id not in self._orphans]
 
     def _put_head(self, claim_id: _ClaimId, head: _Head | None) -> None:
         before = self._heads.pop(claim_id, None)

@@ -25,7 +25,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from pyminuteman.controller.floating.holder import Holder
-from pyminuteman.controller.floating.standby import WAIT_SECONDS, Standby, place_of
+from pyminuteman.controller.floating.standby import WAIT_SECONDS, Standby, tie_breaker_of
 from pyminuteman.controller.floating.witness import Witness
 from pyminuteman.host.floating.packets import Kind, Packet
 
@@ -106,7 +106,7 @@ class Election:
         self._mac = mac
         self._rng = rng
         self._holder = Holder(self.witness)
-        self._standby = Standby(sorted(set(addresses) - set(leased)), place_of(mac), self.witness, rng, now)
+        self._standby = Standby(sorted(set(addresses) - set(leased)), tie_breaker_of(mac), self.witness, rng, now)
         self._standby.wait_for(wait_seconds)
         self._farewells: list[tuple[float, str]] = []
         """When to tell patient standbys that this node has let an address go. One packet speaks for all that it had."""
@@ -163,7 +163,7 @@ class Election:
     def change_mac(self, mac: bytes, now: float) -> None:
         """The device has another MAC address, which the clients must learn."""
         self._mac = mac
-        self._standby.place = place_of(mac)
+        self._standby.tie_breaker = tie_breaker_of(mac)
         for address in self._holder.addresses:
             self._holder.announce(address, now)
 
@@ -222,7 +222,7 @@ class Election:
         if packet.rank > rank:  # if this node waited for it, it would take the address
             return
         self._standby.note_other_question(now)
-        if packet.rank != _HOLDER and (packet.rank, place_of(packet.sender)) < (rank, self._standby.place):
+        if packet.rank != _HOLDER and (packet.rank, tie_breaker_of(packet.sender)) < (rank, self._standby.tie_breaker):
             self._standby.note_better_standby(packet, now)
 
     def _rank(self, address: str) -> int:

@@ -56,7 +56,7 @@ _NEIGHBOUR_AFTER: Final = 3
 """The numbers of the questions after which the gateway or another standby is asked, unless the link has been shown to work."""
 
 
-def place_of(mac: bytes) -> float:
+def tie_breaker_of(mac: bytes) -> float:
     """A number from 0 to 1 that orders standbys of equal rank. Unlike the MAC addresses of one vendor, these are spread evenly."""
     return crc32(mac) / 2**32
 
@@ -102,17 +102,17 @@ class Standby:
     Attributes:
         sightings: By address.
         crowd: How many nodes may be on this LAN.
-        place: This node's, by :func:`place_of`.
+        tie_breaker: This node's, by :func:`tie_breaker_of`.
         is_cut_off: Whether nobody answers, and nothing shows that the link works.
         waits: How many slow questions come before the quick ones.
     """
 
-    def __init__(self, addresses: Iterable[str], place: float, witness: Witness, rng: Random, now: float) -> None:
+    def __init__(self, addresses: Iterable[str], tie_breaker: float, witness: Witness, rng: Random, now: float) -> None:
         # A holder makes itself known within a second, which saves the first look.
         self.sightings = {address: Sighting(look_from=now + 1.0, patience=rng.random()) for address in addresses}
         self.crowd = 1
         self.waits = 0
-        self.place = place
+        self.tie_breaker = tie_breaker
         self.is_cut_off = False
         self._witness = witness
         self._rng = rng
@@ -188,7 +188,7 @@ class Standby:
             self._keep_quiet(_AFTER_CHANGE_SECONDS, now)
         self._start_over(sighting)
         # If it could miss only one turn, every lost packet in a large cluster would cost a question.
-        sighting.due = now + 2 * self._period(address) + _REPEAT_SECONDS + self.place * _SPREAD_SECONDS
+        sighting.due = now + 2 * self._period(address) + _REPEAT_SECONDS + self.tie_breaker * _SPREAD_SECONDS
 
     def note_working_node(self, now: float) -> None:
         """A holder has asked, or a standby that could take over."""
@@ -327,7 +327,7 @@ class Standby:
 
     def _keep_quiet(self, seconds: float, now: float) -> None:
         # Of equal standbys, the best speaks first, so that the others need not.
-        self._quiet_until = max(self._quiet_until, now + seconds + self.place * _SPREAD_SECONDS)
+        self._quiet_until = max(self._quiet_until, now + seconds + self.tie_breaker * _SPREAD_SECONDS)
 
     def _postpone_look(self, sighting: Sighting, now: float) -> None:
         sighting.look_from = now

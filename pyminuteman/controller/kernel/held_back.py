@@ -168,7 +168,7 @@ def known_out(state: DesiredState) -> KnownOut:
                     concerned.update((service.key.packed, resolution) for service, _ in resolution.services)
         if (found := concerned.get(packed)) is None:
             return dismissed
-        return dismissed | packed_places(found, (one for one in found.exclusions if one.reason in _KNOWN_OUT or one.is_cut))
+        return dismissed | packed_endpoints(found, (one for one in found.exclusions if one.reason in _KNOWN_OUT or one.is_cut))
 
     return of_service
 
@@ -183,24 +183,24 @@ def with_consent(out: KnownOut, current: Snapshot, may_shrink: Callable[[Service
     return of_service
 
 
-def packed_places(resolution: Resolution, exclusions: Iterable[Exclusion]) -> frozenset[bytes]:
+def packed_endpoints(resolution: Resolution, exclusions: Iterable[Exclusion]) -> frozenset[bytes]:
     """The packed endpoints of these backends, including their host-local ones."""
     out = {exclusion.backend for exclusion in exclusions}
     addresses = {key.address for key in out}
-    places = [
-        place
+    endpoints = [
+        endpoint
         for backend in resolution.vip.backends
         if backend.address in addresses and backend.key in out  # a string's hash is cached, and a key's is not
-        for place in (backend.key, backend.local)
-        if place is not None
+        for endpoint in (backend.key, backend.local)
+        if endpoint is not None
     ]
-    return frozenset(_packed(place) for place in places)
+    return frozenset(_packed(endpoint) for endpoint in endpoints)
 
 
-def _packed(place: BackendKey) -> bytes:
+def _packed(endpoint: BackendKey) -> bytes:
     """Like :attr:`Destination.key`, but also for endpoints that the kernel would reject."""
-    family, address = parse_address(place.address)
-    return bytes((family, 0)) + address.ljust(16, b"\0") + place.port.to_bytes(2, "big")
+    family, address = parse_address(endpoint.address)
+    return bytes((family, 0)) + address.ljust(16, b"\0") + endpoint.port.to_bytes(2, "big")
 
 
 def _covers(confirmed: Shrinkage, loss: Shrinkage) -> bool:

@@ -56,7 +56,7 @@ class ManagedNamespace:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class NamespaceSpec:
     """The parameters for building a namespace's reconciler. ``name`` is its directory entry; ``path`` is valid while served."""
 
     name: str
@@ -94,7 +94,7 @@ class Namespaces:
         self,
         directory: Path,
         *,
-        make: Callable[[Place], ManagedNamespace],
+        make: Callable[[NamespaceSpec], ManagedNamespace],
         ledgers: Path,
         emit: Emit,
         max_namespaces: int = NAMESPACES_MAX,
@@ -218,8 +218,8 @@ class Namespaces:
     async def _serve(self, name: str, entry: Entry, served: _Served, node: ReconcilerRegistry) -> None:
         try:
             with served.scope:
-                place = Place(name, entry.path, self._ledgers / f"{entry.identity}.json", self._limiter)
-                served.managed = await trio.to_thread.run_sync(self._make, place, limiter=self._limiter)
+                spec = NamespaceSpec(name, entry.path, self._ledgers / f"{entry.identity}.json", self._limiter)
+                served.managed = await trio.to_thread.run_sync(self._make, spec, limiter=self._limiter)
                 node.admit(served.managed.reconciler)
                 self._emit("namespace", f"{name}: its IPVS table is now managed", {"namespace": name})
                 await self._run_reconciler(served.managed)

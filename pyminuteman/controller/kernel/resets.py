@@ -73,7 +73,7 @@ class Resets:
                 self._first_round = trio.Event()
             self._waiting += connections
             self._wake.set()
-        return frozenset(ServiceKey.tcp(*place) for place in {(one.virtual, one.virtual_port) for one in connections})
+        return frozenset(ServiceKey.tcp(*endpoint) for endpoint in {(one.virtual, one.virtual_port) for one in connections})
 
     async def wait_for_first_round(self) -> None:
         """Wait until the clients of the last :meth:`send` have had time to answer. That usually takes a quarter of a second."""

@@ -38,10 +38,10 @@ class _Shortcut(NamedTuple):
 def _shortcuts(resolution: Resolution) -> frozenset[_Shortcut]:
     mapped = {backend.local: backend.key for backend in resolution.vip.backends if backend.local is not None}
     return frozenset(
-        _Shortcut(service.key.address, row.address, mapped[place], row.weight > 0)
+        _Shortcut(service.key.address, row.address, mapped[endpoint], row.weight > 0)
         for service, rows in (resolution.services if mapped else ())
         for row in rows
-        if (place := BackendKey(row.address, row.port)) in mapped
+        if (endpoint := BackendKey(row.address, row.port)) in mapped
     )
 
 

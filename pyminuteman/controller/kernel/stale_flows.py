@@ -13,7 +13,7 @@ from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
 from pyminuteman.controller.backends.chances import has_second_chance
-from pyminuteman.host.nfnetlink import Flow, Place
+from pyminuteman.host.nfnetlink import Flow, RawEndpoint
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import Backend, VIPKey
@@ -41,15 +41,15 @@ class StaleFlows:
     """
 
     def __init__(self) -> None:
-        self.services: dict[Place, frozenset[Place]] = {}
+        self.services: dict[RawEndpoint, frozenset[RawEndpoint]] = {}
 
     def __contains__(self, flow: Flow) -> bool:
         if flow.target not in self.services:
             return False
-        places = self.services[flow.target]
+        endpoints = self.services[flow.target]
         if flow.protocol == Protocol.TCP:
-            return flow.server in places
-        return not flow.has_reply or flow.server not in places  # without a reply, it may have missed the masquerade rule
+            return flow.server in endpoints
+        return not flow.has_reply or flow.server not in endpoints  # without a reply, it may have missed the masquerade rule
 
 
 class FlowChanges:
@@ -79,25 +79,27 @@ class FlowChanges:
                 self._out[key] = new + [one for one in waiting.get(key, ()) if one.backend in out]
         for service_key in [key for key in self._unserved if key in served]:
             resolution = self._unserved.pop(service_key)
-            places = frozenset((row.address, row.port) for _, rows in resolution.services for row in rows)
-            self._add(service_key, resolution.vip.key.protocol, places)
+            endpoints = frozenset((row.address, row.port) for _, rows in resolution.services for row in rows)
+            self._add(service_key, resolution.vip.key.protocol, endpoints)
         self._served = served
 
     def confirm(self, has_met_failure: Callable[[Backend], bool], now: float) -> None:
         """Collect the connections that wait for a backend which is out, if this host has met a failure there by now."""
         for vip, waiting in list(self._out.items()):
             confirmed = [one for one in waiting if has_met_failure(one.backend)]
-            places = frozenset(place for one in confirmed for place in _places_of(one.backend))
+            endpoints = frozenset(endpoint for one in confirmed for endpoint in _endpoints_of(one.backend))
             for service in {service for one in confirmed for service in one.services}:
-                self._add(service, Protocol.TCP, places)
-            self._out[vip] = [one for one in waiting if now < one.until and not places.issuperset(_places_of(one.backend))]
+                self._add(service, Protocol.TCP, endpoints)
+            self._out[vip] = [
+                one for one in waiting if now < one.until and not endpoints.issuperset(_endpoints_of(one.backend))
+            ]
             if not self._out[vip]:
                 del self._out[vip]
 
-    def _add(self, key: ServiceKey, protocol: Protocol, places: frozenset[Place]) -> None:
+    def _add(self, key: ServiceKey, protocol: Protocol, endpoints: frozenset[RawEndpoint]) -> None:
         services = self.stale.setdefault((key.family, protocol), StaleFlows()).services
         earlier = services.get((key.address, key.port), frozenset()) if protocol is Protocol.TCP else frozenset()
-        services[key.address, key.port] = places | earlier
+        services[key.address, key.port] = endpoints | earlier
 
 
 def _failed(resolution: Resolution | None) -> frozenset[Backend]:
@@ -107,5 +109,5 @@ def _failed(resolution: Resolution | None) -> frozenset[Backend]:
     return frozenset(backend for backend in resolution.vip.backends if backend.key in out)
 
 
-def _places_of(backend: Backend) -> list[Place]:
-    return [(place.address, place.port) for place in (backend.key, backend.local) if place]
+def _endpoints_of(backend: Backend) -> list[RawEndpoint]:
+    return [(endpoint.address, endpoint.port) for endpoint in (backend.key, backend.local) if endpoint]

@@ -21,7 +21,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from pyminuteman.controller.kernel.consent import Consent
-from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_places, with_consent, with_names_of
+from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_endpoints, with_consent, with_names_of
 from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.options import ReconcilerOptions
@@ -187,7 +187,7 @@ class KernelSync:
         for resolution in changed.values():
             is_sctp = resolution.vip.key.protocol is Protocol.SCTP
             if cut := [exclusion for exclusion in resolution.exclusions if is_sctp or exclusion.is_cut]:
-                out = packed_places(resolution, cut)
+                out = packed_endpoints(resolution, cut)
                 self._cut.update((service.key, out) for service, _ in resolution.services)
             drain = resolution.vip.settings.drain_seconds or default
             self._drains.update((service.key, drain) for service, _ in resolution.services)

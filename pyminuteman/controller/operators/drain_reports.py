@@ -53,15 +53,15 @@ def report(drain: Override, *, connected: bool) -> bytes:
 
 def has_connections(backends: Iterable[tuple[VIP, Backend]], state: DesiredState, tables: Tables) -> bool:
     """Whether any of these backends has connections or still gets new ones. UDP has none: the kernel only sees datagrams."""
-    places: dict[ServiceKey, set[BackendKey]] = {}
+    endpoints: dict[ServiceKey, set[BackendKey]] = {}
     for vip, backend in backends:
         resolution = state.resolutions.get(vip.key)
         for service, _ in () if resolution is None else resolution.services:
-            places.setdefault(service.key, set()).update(filter(None, (backend.key, backend.local)))
+            endpoints.setdefault(service.key, set()).update(filter(None, (backend.key, backend.local)))
     return any(
         BackendKey(row.address, row.port) in wanted and (row.weight or counters.connections.active)
         for table in tables
-        for service, wanted in places.items()
+        for service, wanted in endpoints.items()
         if service in table
         for row, counters in table[service].destinations.items()
     )

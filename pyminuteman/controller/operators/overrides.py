@@ -144,11 +144,11 @@ async def _undo(store: Store, key: SharedKey, target: OverrideTarget, override: 
 
 
 def _packed(target: OverrideTarget, override: Override, weight: int | None, *, undone: bool = False) -> bytes:
-    place: list[Any] | None = None
+    plain_target: list[Any] | None = None
     if not isinstance(target, NodeId):
         vip, backend = target
-        place = [None if vip is None else plain_key(vip), backend.address, backend.port]
-    fields = [override.by[:_TEXT_MAX], override.at, override.reason[:_TEXT_MAX], weight, place, 1]
+        plain_target = [None if vip is None else plain_key(vip), backend.address, backend.port]
+    fields = [override.by[:_TEXT_MAX], override.at, override.reason[:_TEXT_MAX], weight, plain_target, 1]
     return packb([*fields, True] if undone else fields)
 
 
@@ -203,7 +203,7 @@ def _read(value: SharedValue) -> _Record:
     if len(value) > _VALUE_MAX_BYTES:
         raise ValueError("too long")
     plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **MSGPACK_CAPS)
-    by, at, reason, weight, place, _version, *rest = plain
+    by, at, reason, weight, plain_target, _version, *rest = plain
     if not isinstance(by, str) or not isinstance(reason, str) or isinstance(at, bool) or not isinstance(at, int | float):
         raise TypeError("invalid author, reason or time")
     if not 0 <= at < _MAX_TIME:  # also rejects NaN
@@ -214,8 +214,8 @@ def _read(value: SharedValue) -> _Record:
     if rest and not isinstance(rest[0], bool | None):
         raise ValueError("invalid undo flag")
     target = None
-    if place is not None:
-        vip, address, port = place[:3]
+    if plain_target is not None:
+        vip, address, port = plain_target[:3]
         # Backend validates address and port; BackendKey does not.
         target = (None if vip is None else parse_key(*vip), Backend(address, port).key)
     return _Record(Override(by, float(at), reason), weight, target, undone)

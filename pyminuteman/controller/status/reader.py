@@ -215,12 +215,10 @@ def _host_steps(node: NodeRunner) -> tuple[StepStatus, ...]:
 
 
 def _closed_ports(node: NodeRunner) -> list[tuple[str, str]]:
-    places = sorted(f"{one.record.name} at {one.record.endpoint}" for one in node.membership.unreachable_by_tcp())
-    if not places:
+    unreachable = sorted(f"{one.record.name} at {one.record.endpoint}" for one in node.membership.unreachable_by_tcp())
+    if not unreachable:
         return []
-    text = (
-        f"this node cannot connect over TCP to {abbreviate(places)}, so VIPs may be missing there. Allow that port, both ways"
-    )
+    text = f"this node cannot connect over TCP to {abbreviate(unreachable)}, so VIPs may be missing there. Allow that port, both ways"
     return [("tcp", text)]
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.tool import IPTables, Nft, variants
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.nfnetlink import RawEndpoint
 from pyminuteman.host.options import EngineName
 from pyminuteman.host.second_chance import rules
 from pyminuteman.host.second_chance.listener import Listener
@@ -33,10 +33,10 @@ class _Nft:
     def __init__(self, slot: int, netns: str | None) -> None:
         self._slot, self._nft = slot, Nft(netns)
 
-    def write(self, services: Collection[Place], _before: Collection[Place]) -> None:
+    def write(self, services: Collection[RawEndpoint], _before: Collection[RawEndpoint]) -> None:
         self._nft.write(rules.nft_install(self._slot, services) if services else rules.nft_remove(self._slot))
 
-    def is_whole(self, services: Collection[Place]) -> bool:
+    def is_whole(self, services: Collection[RawEndpoint]) -> bool:
         try:
             return bool(self._nft.read(rules.nft_table(self._slot), partial(rules.nft_is_whole, self._slot, services)))
         except HostSetupError:  # writing the rules anew either repairs that, or shows its cause
@@ -50,7 +50,7 @@ class _IPTables:
         self.name = tool.name
         self._slot, self._tools = slot, (tool, replace(tool, version=6))
 
-    def write(self, services: Collection[Place], before: Collection[Place]) -> None:
+    def write(self, services: Collection[RawEndpoint], before: Collection[RawEndpoint]) -> None:
         for tool in self._tools:
             wanted = rules.of_version(services, tool.version)
             if wanted == rules.of_version(before, tool.version):
@@ -61,7 +61,7 @@ class _IPTables:
             else:
                 tool.write(rules.iptables_remove(self._slot, saved))
 
-    def is_whole(self, services: Collection[Place]) -> bool:
+    def is_whole(self, services: Collection[RawEndpoint]) -> bool:
         return all(
             rules.iptables_is_whole(self._slot, tool.version, services, tool.read(["mangle"]))
             for tool in self._tools
@@ -75,7 +75,7 @@ class RetryFilter:
     def __init__(self, engine: EngineName, slot: int, netns: str | None = None) -> None:
         self._tools: list[_Nft | _IPTables] = [] if engine == "iptables" else [_Nft(slot, netns)]
         self._tools += [] if engine == "nft" else [_IPTables(slot, tool) for tool in variants(4, netns)]
-        self._services: frozenset[Place] = frozenset()
+        self._services: frozenset[RawEndpoint] = frozenset()
         self._is_certain = True
         self._has_worked = False
         self._lock = threading.Lock()
@@ -84,7 +84,7 @@ class RetryFilter:
     def tool(self) -> str:
         return self._tools[0].name
 
-    def set_to(self, services: frozenset[Place]) -> None:
+    def set_to(self, services: frozenset[RawEndpoint]) -> None:
         """Report the failing connections of exactly these services. Without any, the rules are removed.
 
         Raises:
@@ -93,7 +93,7 @@ class RetryFilter:
         with self._lock:
             self._write(services)
 
-    def _write(self, services: frozenset[Place]) -> None:
+    def _write(self, services: frozenset[RawEndpoint]) -> None:
         if self._is_certain and services == self._services:
             return
         # After a failure or an outside change, port 0 makes each IP version that may have rules count as changed.

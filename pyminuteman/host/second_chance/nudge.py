@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from pyminuteman._util.checksum import with_checksum
 from pyminuteman.addresses import IPV4, parse_address
-from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.nfnetlink import RawEndpoint
 
 _TCP: Final = 6
 _HOPS: Final = 64
@@ -32,8 +32,8 @@ _IPV4_CHECKSUM_AT, _TCP_CHECKSUM_AT = 10, 16
 class Nudge(NamedTuple):
     """A nudge to a client that is connecting to a VIP. Both are of one address family."""
 
-    vip: Place
-    client: Place
+    vip: RawEndpoint
+    client: RawEndpoint
 
 
 def packet_of(nudge: Nudge) -> bytes:

@@ -10,7 +10,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import format_address
-from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.nfnetlink import RawEndpoint
 
 COPY_BYTES: Final = 160
 """Enough for an ICMP error with the longest IPv4 headers, and the ports of the packet that it quotes."""
@@ -24,8 +24,8 @@ _SEQUENCE, _FLAGS, _RST = slice(4, 8), slice(13, 14), 0x04
 class Attempt(NamedTuple):
     """A client's attempt to connect. ``server`` is the backend, or the VIP if IPVS has not addressed the packet yet."""
 
-    client: Place
-    server: Place
+    client: RawEndpoint
+    server: RawEndpoint
 
 
 def attempt_of(packet: bytes) -> Attempt | None:

@@ -25,7 +25,7 @@ from typing import Any, Final
 from pyminuteman.addresses import GOSSIP_PORT, canonical_address
 from pyminuteman.host.filter.iptables_rules import COMMENT, SavedRules
 from pyminuteman.host.filter.sets import RESET_MARK, family_of
-from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.nfnetlink import RawEndpoint
 
 STEP: Final = "second chance"
 SLOTS: Final = range(8)
@@ -51,7 +51,7 @@ def queue_number(slot: int) -> int:
     return GOSSIP_PORT + slot
 
 
-def of_version(services: Collection[Place], version: int) -> list[Place]:
+def of_version(services: Collection[RawEndpoint], version: int) -> list[RawEndpoint]:
     """The services of one IP version, sorted."""
     return sorted(service for service in services if family_of(service[0]) == version)
 
@@ -69,17 +69,17 @@ def nft_remove(slot: int) -> str:
     return f"add table inet {nft_table(slot)}\ndelete table inet {nft_table(slot)}\n"
 
 
-def nft_install(slot: int, services: Collection[Place]) -> str:
+def nft_install(slot: int, services: Collection[RawEndpoint]) -> str:
     """Input that creates or updates the table. It removes no hook, because that would drop all queued packets of the host."""
     table = f"inet {nft_table(slot)}"
     lines = [f"add table {table}"]
     brief = f"flags dynamic,timeout; timeout {_REMEMBER_SECONDS}s; size {_REMEMBERED_MAX};"
     for version in (4, 6):
-        place = f"ipv{version}_addr . inet_service"
+        endpoint_type = f"ipv{version}_addr . inet_service"
         lines += [
-            f"add set {table} services{version} {{ type {place}; }}",
-            f"add set {table} refused{version} {{ type {place} . {place}; {brief} }}",
-            f"add set {table} unsent{version} {{ type {place}; {brief} }}",
+            f"add set {table} services{version} {{ type {endpoint_type}; }}",
+            f"add set {table} refused{version} {{ type {endpoint_type} . {endpoint_type}; {brief} }}",
+            f"add set {table} unsent{version} {{ type {endpoint_type}; {brief} }}",
             f"flush set {table} services{version}",
         ]
         if elements := [f"{address} . {port}" for address, port in of_version(services, version)]:
@@ -140,12 +140,12 @@ def _nft_chains(slot: int) -> dict[str, list[str]]:
     }
 
 
-def nft_is_whole(slot: int, services: Collection[Place], listing: Mapping[str, Any]) -> bool:
+def nft_is_whole(slot: int, services: Collection[RawEndpoint], listing: Mapping[str, Any]) -> bool:
     """Whether a listing of the table (``nft -j list table``) has as many rules as it should, and exactly these services."""
     items = listing.get("nftables", ())
     sets = [item["set"] for item in items if item.get("set", {}).get("name", "").startswith("services")]
-    places = (element["concat"] for one in sets for element in one.get("elem", ()))
-    there = sum("rule" in item for item in items), {(canonical_address(address), int(port)) for address, port in places}
+    endpoints = (element["concat"] for one in sets for element in one.get("elem", ()))
+    there = sum("rule" in item for item in items), {(canonical_address(address), int(port)) for address, port in endpoints}
     return there == (sum(map(len, _nft_chains(slot).values())), set(services))
 
 
@@ -156,7 +156,7 @@ def _chain(slot: int) -> str:
     return f"MINUTEMAN-RETRY{slot or ''}"
 
 
-def _iptables_chains(slot: int, version: int, services: Collection[Place]) -> dict[str, list[str]]:
+def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint]) -> dict[str, list[str]]:
     chain, number, name = _chain(slot), queue_number(slot), f"minuteman{slot or ''}"
     if version == 4:  # noqa: PLR2004 - IPv4
         icmp, unreachable = "-p icmp", "-m icmp --icmp-type destination-unreachable -m icmp ! --icmp-type fragmentation-needed"
@@ -211,7 +211,7 @@ def _mangle(lines: list[str]) -> str:
     return "".join(f"{line}\n" for line in ("*mangle", *lines, "COMMIT")) if lines else ""
 
 
-def iptables_install(slot: int, version: int, services: Collection[Place], saved: SavedRules) -> str:
+def iptables_install(slot: int, version: int, services: Collection[RawEndpoint], saved: SavedRules) -> str:
     """Input that creates or replaces our chains. The jumps come last, since a queued packet skips the rest of its chain."""
     chains = _iptables_chains(slot, version, services)
     lines = [f":{chain} - [0:0]" for chain in chains]
@@ -227,11 +227,11 @@ def iptables_remove(slot: int, saved: SavedRules) -> str:
     return _mangle(lines + [f"-{verb} {chain}" for verb in "FX" for chain in chains])
 
 
-def iptables_is_whole(slot: int, version: int, services: Collection[Place], saved: SavedRules) -> bool:
+def iptables_is_whole(slot: int, version: int, services: Collection[RawEndpoint], saved: SavedRules) -> bool:
     """Whether all jumps are there, each chain has as many rules as it should, and they are for these services."""
     there, chains = saved.get("mangle", {}), _iptables_chains(slot, version, services)
-    places = _SERVICE.findall("\n".join(there.get(f"{_chain(slot)}-VIPS", ())))
-    if sorted((canonical_address(address), int(port)) for address, port in places) != of_version(services, version):
+    endpoints = _SERVICE.findall("\n".join(there.get(f"{_chain(slot)}-VIPS", ())))
+    if sorted((canonical_address(address), int(port)) for address, port in endpoints) != of_version(services, version):
         return False
     return len(_jumps_there(slot, saved)) == len(_jumps(slot)) and all(
         len(there.get(chain, ())) == len(rules) for chain, rules in chains.items()

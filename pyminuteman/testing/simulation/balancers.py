@@ -19,7 +19,7 @@ from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import weights_in
-from pyminuteman.controller.claims import orphans, standby
+from pyminuteman.controller.claims import delegation, orphans
 from pyminuteman.controller.claims.entries import PREFIX, ClaimTable, changes
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
@@ -50,7 +50,7 @@ _POLICY: Final = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_netwo
 _JOIN_SECONDS: Final = 5.0
 _SETTLE_SECONDS: Final = 10.0
 _HEALTH: Final = SourceHealthConfig()
-_PREFIXES: Final = (PREFIX, *verdicts.PREFIXES, orphans.PREFIX, standby.PREFIX)
+_PREFIXES: Final = (PREFIX, *verdicts.PREFIXES, orphans.PREFIX, delegation.PREFIX)
 
 
 class ReplicaReader:
@@ -144,7 +144,7 @@ class BalancerCore(StoreCore):
 
     def report(self, backend: BackendKey, failure: Result, now: float) -> list[Effect]:
         """Note that a client's connection fails, as the packet filter reports it."""
-        for vip, found in self._backends.placed_at(backend):
+        for vip, found in self._backends.backends_at(backend):
             self._backends.suspect(vip, [found], failure, now)
         return []
 
@@ -186,11 +186,11 @@ class BalancerCore(StoreCore):
         listed = [ListedVIPs(name, _HEALTH, vips) for name, vips in own_claims.accepted.items()]
         at_once(self.controller.steering.follow(listed, _HEALTH))
         self.controller.set_local(own_claims.local.entries, own_claims.published.entries)
-        standing_by = self.controller.standby.sources
+        delegated = self.controller.delegation.sources
         effects = self._publish(own_claims.published.entries, now)
         state = at_once(self.controller.look(snapshots, self._checks.known(), now))
         effects += self._publish(own_claims.published.entries, now)  # verdicts and orphans come from the look
-        if self.controller.standby.sources != standing_by:
+        if self.controller.delegation.sources != delegated:
             return effects + self._decide(now)  # its claims move between the store and this node
         self.state = state
         self._kernel.expect(state)

@@ -74,7 +74,7 @@ class Prober:
             if (result := attempt.result(now)) is not None:
                 news.append(self._probes.record_late(probe, result, _reason(result), now))
         for probe in self._probes.take(now, _PROBES_AT_ONCE - len(self._running)):
-            reply = self._machines.dial(self._address, probe.place, is_http=bool(probe.path))
+            reply = self._machines.dial(self._address, probe.endpoint, is_http=bool(probe.path))
             if probe.refusal_passes and reply.result is Result.REFUSED:
                 reply = Reply(Result.PASSED, reply.seconds)
             self._running.append((probe, _Attempt(now, probe.timeout_seconds, reply, self._is_at_fault)))

@@ -1,9 +1,9 @@
-"""Lets three nodes publish a registry that many nodes read, while the others stand by. Pure.
+"""Lets three nodes publish a registry that many nodes read, while the others delegate that to them. Pure.
 
-A node that stands by uses its own reading as before. It only does not send it, so a change costs three messages in any cluster.
+A node that delegates still uses its own reading. It only does not send it, so a change costs three messages in any cluster.
 
 1. A node that publishes a registry also publishes ``reading/SOURCE``, a digest of its claims from that source.
-2. It stands by if three other live nodes publish the same digest. If it is publishing already, only nodes with lower ids count.
+2. It delegates if three other live nodes publish the same digest. If it is publishing already, only nodes with lower ids count.
 3. It publishes again when that has not held for half a minute, since nodes read a change at different moments. It does so at
    once if fewer than two publishers are left.
 """
@@ -25,7 +25,7 @@ _SPREAD_SECONDS: Final = 20.0
 """Nodes wait for different times, so that the first to publish spares the others. The sum is less than the store's lease."""
 
 
-class Standby:
+class Delegation:
     """Decides which registries this node need not publish.
 
     Attributes:
