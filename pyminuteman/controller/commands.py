@@ -120,7 +120,7 @@ class Commands(NodeOperations):
         raise NoSuchThing(f"there is no source {source!r} that accepts pushes")
 
     async def announce_shutdown(self) -> None:
-        """Have the other nodes take this host's backends out until its node starts again, and take its floating addresses over."""
+        """Have the other nodes take this host's floating addresses over, and its backends out until its node is back."""
         await announce_shutdown(self._runner.membership, self._store)
         if self._floating is not None:
             await self._floating.leave()

@@ -80,7 +80,8 @@ class ConnectionWatch:
         jitter_seconds: A random time of up to this much is added, so that many hosts do not read at once.
         lines_max: Limit on connections of all protocols; the only bound on a reading's time and memory.
         dice: The random generator for the jitter.
-        round_trips: Returns measured seconds by address. They stand in where the kernel has no metrics, as after a half-open check.
+        round_trips: Returns measured seconds by address. They stand in where the kernel has no metrics, as after a half-open
+            check.
 
     Raises:
         ValueError: A number is negative, or the interval or the limit is 0.

@@ -24,8 +24,8 @@ _NOTHING: Final = Judgement()
 class DesiredStateBuilder:
     """An incremental builder: it recomputes only what a change affects, and the order of changes does not matter.
 
-    The caller fills ``claims``. ``state`` and ``authors`` are the results of the last :meth:`refresh`, and ``policy`` and ``hosts``
-    are as last set.
+    The caller fills ``claims``. ``state`` and ``authors`` are the results of the last :meth:`refresh`, and ``policy`` and
+    ``hosts`` are as last set.
     """
 
     def __init__(self, claims: ClaimTable, table: DesiredTable, policy: Policy) -> None:

@@ -3,8 +3,8 @@
 A node has three layers. The controller decides, and does no I/O. :class:`NodeRunner` runs it. On top, a program's ``Node`` and
 the HTTP API both read :mod:`~pyminuteman.controller.status.reader` and call :mod:`~pyminuteman.controller.commands`.
 
-1. A change only wakes :meth:`NodeRunner._refresh_loop`, which handles all pending changes together. A burst costs one refresh, and a
-   silent member is acted on in the same turn of the loop.
+1. A change only wakes :meth:`NodeRunner._refresh_loop`, which handles all pending changes together. A burst costs one refresh,
+   and a silent member is acted on in the same turn of the loop.
 2. The first sync waits until the store has been compared with a neighbour (if any), and every source has been read or has
    failed. A failed source's claims from before the restart stay.
 3. Claims are withdrawn when their source drops them or is no longer configured, not merely because it fails.
@@ -204,7 +204,7 @@ class NodeRunner:
         await self._published.wait()
 
     async def wait_applied(self) -> None:
-        """Wait until the present states of the sources have been published, and have reached the host's kernel, or failed to."""
+        """Wait until the present states of the sources are published, and have reached the host's kernel or failed to."""
         before = self.store.own().keys()
         await self.ready.wait()
         await self.wait_published()

@@ -88,7 +88,10 @@ def _range(family: int) -> Reader:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamesConfig:
-    """``[names]``: addresses and DNS names of named VIPs. All nodes need the same values, except for ``dns_bind`` and ``forward``."""
+    """``[names]``: addresses and DNS names of named VIPs.
+
+    All nodes need the same values, except for ``dns_bind`` and ``forward``.
+    """
 
     ipv4_range: AddressRange | None = setting(IPV4_RANGE, _range(IPV4))
     """The IPv4 addresses that named VIPs get, as ``LOW-HIGH``. ``HIGH`` itself is not used. The default is in 11.0.0.0/8, which

@@ -1,8 +1,8 @@
 """Tells the cluster why this node is about to fall silent.
 
 The own entry ``restarting/daemon`` keeps the others from taking the silence for a host failure. ``restarting/host`` takes this
-host's backends out, and leaves its VIPs alone. Like all own entries they expire a lease after the node went missing; a node that
-never returns then counts as dead. A killed daemon or failed host announces nothing.
+host's backends out, and leaves its VIPs alone. Like all own entries they expire a lease after the node went missing; a node
+that never returns then counts as dead. A killed daemon or failed host announces nothing.
 """
 
 from __future__ import annotations
@@ -50,7 +50,10 @@ async def announce_exit(membership: Membership, store: Store, leaves: Callable[[
 
 
 async def announce_shutdown(membership: Membership, store: Store) -> None:
-    """Have the other nodes take this host's backends out until its daemon starts again. Call it within :func:`announce_exit`."""
+    """Have the other nodes take this host's backends out until its daemon starts again.
+
+    Call it within :func:`announce_exit`.
+    """
     _log.info("the host is shutting down")
     with suppress(StoreError), trio.move_on_after(_ANNOUNCE_SECONDS):  # the failure detector is the fallback
         await store.put_own(SHUTTING_DOWN, b"%d" % membership.me.epoch)

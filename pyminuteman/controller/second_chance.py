@@ -2,8 +2,8 @@
 
 The packet filter reports them (:mod:`pyminuteman.host.second_chance.rules`), :mod:`~pyminuteman.controller.backends.chances`
 decides, and conntrack entries that stand in the way are deleted (:mod:`~pyminuteman.controller.kernel.stale_flows`). Then
-the clients are nudged (:mod:`~pyminuteman.controller.backends.nudges`). Whatever fails here is reported and retried; IPVS does not
-depend on it.
+the clients are nudged (:mod:`~pyminuteman.controller.backends.nudges`). Whatever fails here is reported and retried; IPVS does
+not depend on it.
 """
 
 from __future__ import annotations

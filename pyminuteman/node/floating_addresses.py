@@ -1,7 +1,8 @@
 """Connects the floating addresses of a host to the rest of its node.
 
-Four times a second it looks at the kernel's services, the drains and the other nodes' entries. It tells the elections what follows
-from them, and gives the control loop this node's entries. It looks at all of them, since that is simpler than following each.
+Four times a second it looks at the kernel's services, the drains and the other nodes' entries. It tells the elections what
+follows from them, and gives the control loop this node's entries. It looks at all of them, since that is simpler than following
+each.
 """
 
 from __future__ import annotations

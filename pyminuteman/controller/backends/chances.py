@@ -107,7 +107,7 @@ class Chances:
             self._states.suspect(vip, [backend], Result.SILENT, now)
 
     def refused(self, attempt: Attempt, packet: bytes, now: float, *, is_icmp: bool = False) -> bool:
-        """Record a refusal. Return True if :meth:`settle` will decide on it. Return False if the caller must let it pass now."""
+        """Record a refusal. Return True if :meth:`settle` will decide on it, and False if the caller must let it pass now."""
         self.counts["refusals"] += 1
         if (vip := self._vip_at(attempt.server)) is not None:  # IPVS has found no route to the backend that it chose
             self._states.suspect(vip, vip.backends, Result.SILENT, now)

@@ -28,7 +28,10 @@ _HERE: Final = ""
 
 
 class ListedVIPs(NamedTuple):
-    """The VIPs of one source, with its settings for checks. Other nodes use this node's results only if it publishes the claims."""
+    """The VIPs of one source, with its settings for checks.
+
+    Other nodes use this node's results only if it publishes the claims.
+    """
 
     source: str
     health: SourceHealthConfig

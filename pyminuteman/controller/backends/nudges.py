@@ -6,7 +6,8 @@ A client repeats its SYN early only once, so a nudge waits until that SYN can su
 2. The connection's conntrack entry is gone. The caller sees to that before it calls :meth:`Nudges.add`.
 3. No refusal of the connection is held, since that may yet have to reach the client.
 
-A reset names the backend, but not the VIP. Its client gets a nudge from each VIP that it may have meant, and ignores the others.
+A reset names the backend, but not the VIP. Its client gets a nudge from each VIP that it may have meant, and ignores the
+others.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ class Nudges:
     """The connections of one network namespace that wait for a nudge.
 
     Attributes:
-        missed: Those that got none, because of a limit or because the kernel kept their backend. :meth:`take` counts the latter.
+        missed: Those that got none, because of a limit or because the kernel kept their backend. :meth:`take` counts the
+            latter.
     """
 
     def __init__(self) -> None:

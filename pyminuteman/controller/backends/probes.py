@@ -383,7 +383,7 @@ def _note_pass(probes: BackendProbes, now: float, *, is_late: bool) -> None:
         if not is_late:  # else it never failed: the probe was impatient
             probes.flaps += probes.is_flap
             if probes.result is Result.SILENT and probes.lapses:
-                # A queue that was full has room for this probe, and not yet for the clients that are about to repeat their SYNs.
+                # A queue that was full has room for this probe, and not yet for clients that are about to repeat their SYNs.
                 probes.flaps = max(probes.flaps, 1)
             probes.returned_at = now
     probes.has_answered = True

@@ -1,4 +1,7 @@
-"""What probes have seen of a backend or a host. Only :mod:`~pyminuteman.controller.backends.probes` writes these records. Pure."""
+"""What probes have seen of a backend or a host. Pure.
+
+Only :mod:`~pyminuteman.controller.backends.probes` writes these records.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Grades what is known of one backend as doubt or proof. All grading is here, and it changes no record. Pure.
 
-What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choice`. A new kind of evidence
-is a field of :class:`Evidence` and a function that grades it. The worst grade counts.
+What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choice`. A new kind of
+evidence is a field of :class:`Evidence` and a function that grades it. The worst grade counts.
 
 A client's failing connection is no evidence. It only makes this host probe, so no client can get a good backend taken out.
 """

@@ -449,7 +449,7 @@ class ClaimTable:
         return claim
 
     def _copy(self, claim_id: _ClaimId) -> Claim | None:
-        """The claim as a copy of another node's, if that has the same entries. Later steps recognise the VIP that they share."""
+        """The claim as a copy of another node's, if that has the same entries. Later steps recognise their shared VIP."""
         candidates = (other for other in self._by_place[place_of(self._heads[claim_id].key)] if other in self._claims)
         for other in islice(candidates, _COPIES_TRIED):
             if self._rows.get(other) != self._rows.get(claim_id):

@@ -3,8 +3,8 @@
 The store drops a node's entries a lease after its death. That says nothing about whether its VIPs are still wanted.
 
 1. If the entries of a member that is not heard all vanish, its claims become *orphans*. A node that leaves has none.
-2. A live claim on the same VIP replaces an orphan. Only backends on the dead node's own host stay beside it, if it does not list
-   them: with ``publish = "own"`` nobody else would.
+2. A live claim on the same VIP replaces an orphan. Only backends on the dead node's own host stay beside it, if it does not
+   list them: with ``publish = "own"`` nobody else would.
 3. An orphan ends when none of its backends has answered for :data:`SILENT_SECONDS`, or at once if none ever has. It also ends
    when its node is forgotten, has left, or has been back for long enough to have published its claims.
 4. The first :data:`COPIES` live nodes publish it as ``orphan/NODE/KEY``, so that nodes that start later have it too.

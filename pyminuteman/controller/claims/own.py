@@ -98,7 +98,8 @@ class OwnClaims(NamedTuple):
     """The claims of a node: for all nodes, and for itself (``publish = "none"``). Both share one record of encoding errors.
 
     ``accepted`` has the VIPs of each source as far as the policy accepts them, with the checks that entries leave out.
-    ``readings`` has the claims of each registry that other nodes may publish in this node's place. They are in neither of the two.
+    ``readings`` has the claims of each registry that other nodes may publish in this node's place. They are in neither of the
+    two.
     """
 
     published: ClaimEntries

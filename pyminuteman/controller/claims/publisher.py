@@ -1,7 +1,7 @@
 """Publishes this node's claims and health reports, as far as the store accepts them.
 
-1. A change is one write. A large one is split so that other tasks can run in between, additions first; if the store is full, deletions
-   first.
+1. A change is one write. A large one is split so that other tasks can run in between, additions first; if the store is full,
+   deletions first.
 2. A refused VIP does not block others. If its head is refused and the store has no earlier one, its backends are not written.
 3. When the store fills up, earlier sources win, and a VIP gets as many backends as fit. Further new entries are not tried.
 4. A refusal causes one event, and shows in the status while it lasts.

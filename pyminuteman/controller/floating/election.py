@@ -11,8 +11,9 @@ fail while the LAN works, or work on another network while the LAN fails. Every 
 4. A node sends few packets in any second, counting its kernel's answers to other nodes. Switches that inspect ARP shut a port
    at 15 a second by default.
 
-The caller passes packets to :meth:`Election.receive`, and calls :meth:`Election.step` at :attr:`Election.due`. After each step it
-makes the kernel's leases equal to :attr:`Election.held`, and only then sends the packets. Times are seconds of a monotonic clock.
+The caller passes packets to :meth:`Election.receive`, and calls :meth:`Election.step` at :attr:`Election.due`. After each step
+it makes the kernel's leases equal to :attr:`Election.held`, and only then sends the packets. Times are seconds of a monotonic
+clock.
 """
 
 from __future__ import annotations
@@ -48,7 +49,8 @@ class Wishes:
     """What the rest of the node knows.
 
     Attributes:
-        served: The addresses that this node may hold, because its kernel serves them. None while that is unknown, as at a start.
+        served: The addresses that this node may hold, because its kernel serves them. None while that is unknown, as at a
+            start.
         handicap: From 0 for a node that is fit, to 100. Of the standbys, the one with the lowest takes over.
         successors: The MAC addresses of the nodes to which this one should hand its addresses over.
         reason: Why it should.
@@ -65,7 +67,10 @@ class Wishes:
 
 
 class Move(NamedTuple):
-    """This node has taken an address or has let it go. ``other`` is the MAC address of the machine that had or has it, if known."""
+    """This node has taken an address or has let it go.
+
+    ``other`` is the MAC address of the machine that had or has it, if known.
+    """
 
     address: str
     is_taken: bool

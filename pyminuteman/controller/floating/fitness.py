@@ -1,6 +1,7 @@
 """How well a node would serve outside clients, and when a holder hands its addresses to a fitter node. Pure.
 
-Every move breaks the open connections of all VIPs at the addresses. So a holder stays unless the other node is known to do better.
+Every move breaks the open connections of all VIPs at the addresses. So a holder stays unless the other node is known to do
+better.
 """
 
 from __future__ import annotations

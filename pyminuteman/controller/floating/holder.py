@@ -2,8 +2,8 @@
 
 1. It announces an address when it takes it, and repeats that, since announcements can be lost.
 2. It asks for its own addresses once a second. An answer comes from a rival, and then it asks four times a second.
-3. Of two holders, the one that was cut off yields, since the clients are with the other. Otherwise the higher MAC address yields.
-   A rival that never yields, such as a stranger, wins after two seconds.
+3. Of two holders, the one that was cut off yields, since the clients are with the other. Otherwise the higher MAC address
+   yields. A rival that never yields, such as a stranger, wins after two seconds.
 4. Only answers make it yield. A rival that cannot hear does not answer, and could not serve clients either.
 5. After a conflict the winner announces again, since some clients have the loser's MAC address.
 6. It also announces every ten seconds or so, unless it hears nothing. A rival may have come and gone while they were apart.

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 async def in_thread(work: Callable[..., T], *arguments: object) -> T:
-    """Call the kernel in a thread. It does not wait for the shared threads, which slow name lookups can occupy for a whole lease."""
+    """Call the kernel in a thread. It avoids the shared threads, which slow name lookups can occupy for a whole lease."""
     return await trio.to_thread.run_sync(work, *arguments, limiter=trio.CapacityLimiter(1))
 
 

@@ -1,18 +1,19 @@
 """A node's watch over the floating addresses that it does not hold. Pure.
 
-1. One standby asks for an address four times a second. The others hear its questions, and are silent while it has the better rank.
-   So the rate of questions does not grow with the cluster, and does not depend on gossip.
+1. One standby asks for an address four times a second. The others hear its questions, and are silent while it has the better
+   rank. So the rate of questions does not grow with the cluster, and does not depend on gossip.
 2. Addresses that one machine answers for share that question. Only the first of them is asked for so often. Once one of them
    is free, one unanswered question is enough for each of the others.
 3. A question without an answer is repeated quickly. Six in a row mean that the address is free. Questions are counted, and not
    time, so that a stall of this process blames nobody. A user who wants more patience gets slow questions before these, unless
    the holder has said that it has let go.
 4. Silence proves nothing unless this node's own link works: see :mod:`~pyminuteman.controller.floating.witness`. An answer from
-   anybody proves that. Other traffic counts only once no holder or working standby is heard, since this node may be unable to send.
+   anybody proves that. Other traffic counts only once no holder or working standby is heard, since this node may be unable to
+   send.
 5. A first question waits for a pause after another node's, so that the holder's kernel has few to answer. It does not wait for
    a less fit standby.
-6. When a machine announces an address that it has just taken, the standbys are silent for a second. It needs its share of packets,
-   and is left to take the former holder's other addresses too.
+6. When a machine announces an address that it has just taken, the standbys are silent for a second. It needs its share of
+   packets, and is left to take the former holder's other addresses too.
 7. A node that has lost an address only with its link asks first when the link returns. So after a flap, or a restart of the
    switch, it gets the address back before a standby takes it.
 """
@@ -57,7 +58,7 @@ _NEIGHBOUR_AFTER: Final = 3
 
 
 def tie_breaker_of(mac: bytes) -> float:
-    """A number from 0 to 1 that orders standbys of equal rank. Unlike the MAC addresses of one vendor, these are spread evenly."""
+    """A number from 0 to 1 that orders standbys of equal rank. Unlike one vendor's MAC addresses, these are spread evenly."""
     return crc32(mac) / 2**32
 
 
@@ -200,7 +201,7 @@ class Standby:
             self._quiet_until = max(self._quiet_until, now + self._rng.uniform(*_TURN_SECONDS))
 
     def note_traffic(self, packet: Packet, now: float) -> None:
-        """Somebody is heard. If that shows that the link works, it may only just have returned, so some more questions follow."""
+        """Somebody is heard. If that shows that the link works, it may only just have returned, so more questions follow."""
         if packet.kind is not Kind.ANSWER and now - self._watched_at < _DESERTED_SECONDS:
             return
         if self.is_cut_off and packet.kind is Kind.ANSWER:
@@ -228,7 +229,7 @@ class Standby:
         return max(self._quiet_until, when), address
 
     def _due(self, sighting: Sighting) -> float:
-        # Only the one that asks gets the answers. So each standby looks for itself now and then, at two questions a second in all.
+        # Only the asker gets the answers. So each standby looks for itself now and then, at two questions a second in all.
         look_seconds = max(2.0, self.crowd / 2) * len(self.sightings)
         return min(sighting.due, sighting.look_from + sighting.patience * look_seconds)
 

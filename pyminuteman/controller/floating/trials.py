@@ -1,7 +1,7 @@
 """Finds out whether the services at floating addresses work through this host.
 
-A holder must not give its addresses up on a guess, and a standby has no clients to learn from. So a TCP service that is in doubt,
-here or on another node, is tried with a real connection. While no service is in doubt, nothing is sent.
+A holder must not give its addresses up on a guess, and a standby has no clients to learn from. So a TCP service that is in
+doubt, here or on another node, is tried with a real connection. While no service is in doubt, nothing is sent.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ class Trials:
     def judge(self, doubted: Mapping[ServiceKey, bool], crowd: int) -> dict[ServiceKey, bool]:
         """Have these services tried, and return for those with a result whether they work.
 
-        ``doubted`` says of each whether it has a working backend on this host. Other protocols than TCP are judged by that alone.
+        ``doubted`` says of each whether it has a working backend on this host. Other protocols than TCP are judged by that
+        alone.
         """
         self._doubted = [key for key in doubted if key.protocol is Protocol.TCP][:SERVICES_MAX]
         self._results = {key: works for key, works in self._results.items() if key in self._doubted}

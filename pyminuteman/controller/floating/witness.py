@@ -1,6 +1,7 @@
 """Whether this node's own link to the LAN works. Pure.
 
-A node that is cut off hears no holder either. If it took the address, it would come back as a rival. So it asks the gateway too.
+A node that is cut off hears no holder either. If it took the address, it would come back as a rival. So it asks the gateway
+too.
 """
 
 from __future__ import annotations

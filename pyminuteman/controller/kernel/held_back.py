@@ -7,7 +7,8 @@
 4. A hold ends when it is confirmed, when the destinations are wanted again, or when the request has not changed for
    :data:`QUIET_SECONDS` and is by itself within the share.
 5. Backends taken out by operators, health checks, probes or membership, or reported as stopped, paused or not ready, never
-   count as a loss, like those that stand by. Nor do those of a forgotten member, or of a dead member's VIP that no longer answers.
+   count as a loss, like those that stand by. Nor do those of a forgotten member, or of a dead member's VIP that no longer
+   answers.
 6. Nor does a removal that was ordered, or confirmed on another host (:mod:`~pyminuteman.controller.kernel.consent`).
 """
 
@@ -145,7 +146,10 @@ def with_names_of(before: DesiredState, state: DesiredState, kept: Collection[Se
 def describe_loss(loss: Shrinkage, max_percent: float) -> str:
     """The event text for a held-back loss."""
     if loss.exceeds(max_percent):
-        return f"held back: {loss} would be lost, more than {max_percent:g} %; they stay until that is confirmed, or a source lists them again"
+        return (
+            f"held back: {loss} would be lost, more than {max_percent:g} %; they stay until that is confirmed, "
+            "or a source lists them again"
+        )
     return (
         f"held back: {loss} would be lost, the rest of a larger loss; they stay until that is confirmed, a source lists them "
         f"again, or their VIPs have not changed for {QUIET_SECONDS:g} s"

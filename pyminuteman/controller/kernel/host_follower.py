@@ -74,7 +74,10 @@ def _hashed(resolution: Resolution) -> list[str]:
 
 
 class HostFollower:
-    """Applies host updates in a thread, and passes each update's errors, or none, to ``on_errors``. For use in one trio loop."""
+    """Applies host updates in a thread, and passes each update's errors, or none, to ``on_errors``.
+
+    For use in one trio loop.
+    """
 
     def __init__(
         self,

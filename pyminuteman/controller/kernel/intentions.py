@@ -1,6 +1,7 @@
 """The orders and confirmations that a sync takes into account. Pure.
 
-:mod:`pyminuteman.controller.operators.removals` writes them to the store. This part needs none, and so ``vips apply`` loads none.
+:mod:`pyminuteman.controller.operators.removals` writes them to the store. This part needs none, and so ``vips apply`` loads
+none.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Resets the connections of backends that were removed, so that a client which is waiting for an answer does not hang.
 
-IPVS only forgets them. A reset needs the client's sequence number, but TCP can find that out by itself (RFC 9293, 3.5.1): we send
-a SYN from the VIP's endpoint to the client's. The client answers with an acknowledgement (RFC 5961, 4.2), which meets no
+IPVS only forgets them. A reset needs the client's sequence number, but TCP can find that out by itself (RFC 9293, 3.5.1): we
+send a SYN from the VIP's endpoint to the client's. The client answers with an acknowledgement (RFC 5961, 4.2), which meets no
 connection here, and so this host's kernel sends the reset. A connection that IPVS still has passes it on, and is not harmed.
 """
 

@@ -1,7 +1,8 @@
 """Puts our packet filter rules back soon after another program has removed or replaced them.
 
 1. At rest it only compares a cheap mark of the ruleset (:mod:`pyminuteman.host.filter.watch`). A change makes it look closely.
-2. The mark is taken before the look, so no change is missed. Our own repair therefore causes one more look, which finds nothing.
+2. The mark is taken before the look, so no change is missed. Our own repair therefore causes one more look, which finds
+   nothing.
 3. If a program keeps removing the rules, that is reported once, and repairs slow down for as long as it lasts.
 4. A rule set that cannot be written shows in the status, and is retried with back-off. That never delays the other sets.
 """
@@ -39,8 +40,8 @@ class RuleSet(NamedTuple):
     Attributes:
         name: Whose rules they are, for events.
         step: Their name in the status.
-        restore: Checks them, writes what is missing, and returns whether another program had removed or changed some. It blocks,
-            and may raise HostSetupError.
+        restore: Checks them, writes what is missing, and returns whether another program had removed or changed some. It
+            blocks, and may raise HostSetupError.
         shortcomings: What the status says about rules that are written, but only in part.
     """
 
@@ -153,7 +154,8 @@ class RulesKeeper:
             self._is_fight = len(self._repairs) == _FIGHT_TIMES and now - self._repairs[0] < _FIGHT_SECONDS
             if self._is_fight:
                 self._tell(
-                    f"another program keeps removing our packet filter rules; they are restored every {_FIGHT_PAUSE_SECONDS:g} s "
-                    "while that lasts. Make it leave the tables minuteman* and the chains MINUTEMAN-* alone"
+                    "another program keeps removing our packet filter rules; "
+                    f"they are restored every {_FIGHT_PAUSE_SECONDS:g} s while that lasts. "
+                    "Make it leave the tables minuteman* and the chains MINUTEMAN-* alone"
                 )
         return _FIGHT_PAUSE_SECONDS if self._is_fight else _POLL_SECONDS

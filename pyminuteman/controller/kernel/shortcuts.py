@@ -1,7 +1,7 @@
 """Keeps the way back open for the containers that this host reaches at their own address.
 
-It says which VIPs need a rule in Docker's chain (:mod:`pyminuteman.host.filter.containers`), which the rules keeper then writes. It
-sets hairpin mode (:mod:`pyminuteman.host.hairpin`) itself. A host without such backends is not touched.
+It says which VIPs need a rule in Docker's chain (:mod:`pyminuteman.host.filter.containers`), which the rules keeper then
+writes. It sets hairpin mode (:mod:`pyminuteman.host.hairpin`) itself. A host without such backends is not touched.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 1. A service is ours if it is in the managed networks, and in the ledger or adopted. Others are never touched; one in the place
    of ours is reported as *foreign*. The kernel's reply to adding ours decides, since our snapshot may be stale.
 2. After ledger damage, a service that matches the desired one exactly, destinations included, is ours.
-3. :mod:`~pyminuteman.controller.kernel.held_back` decides what stays although undesired. The table is re-read before holding back.
+3. :mod:`~pyminuteman.controller.kernel.held_back` decides what stays although undesired. The table is re-read before holding
+   back.
 4. A removed service stays, empty, while the host may announce it (:mod:`~pyminuteman.controller.kernel.host_follower`).
 5. If nothing differs nothing is written, even after a restart.
 6. After a clean sync, the next covers only changed, leaving and draining services, with the same result as a full one. Audits,

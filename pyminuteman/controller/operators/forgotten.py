@@ -1,7 +1,8 @@
 """Members that an operator has declared dead for good. Pure.
 
-Each is a register ``forgotten/ID`` in the store, which holds the time. On every node, such a member is not listed, its addresses
-belong to nobody, and its claims are void. A member that is alive is never forgotten, and its return removes the register.
+Each is a register ``forgotten/ID`` in the store, which holds the time. On every node, such a member is not listed, its
+addresses belong to nobody, and its claims are void. A member that is alive is never forgotten, and its return removes the
+register.
 """
 
 from __future__ import annotations

@@ -218,7 +218,10 @@ def _closed_ports(node: NodeRunner) -> list[tuple[str, str]]:
     unreachable = sorted(f"{one.record.name} at {one.record.endpoint}" for one in node.membership.unreachable_by_tcp())
     if not unreachable:
         return []
-    text = f"this node cannot connect over TCP to {abbreviate(unreachable)}, so VIPs may be missing there. Allow that port, both ways"
+    text = (
+        f"this node cannot connect over TCP to {abbreviate(unreachable)}, so VIPs may be missing there. "
+        "Allow that port, both ways"
+    )
     return [("tcp", text)]
 
 
