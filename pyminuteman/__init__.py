@@ -50,7 +50,10 @@ else:
         __name__,
         {
             "errors": "ConfigurationError MinutemanError",
-            "ipvs": "Destination DrainPolicy ForwardingMethod IPVSTable Persistence Scope Service ServiceFlags ServiceKey Tunnel TunnelFlags TunnelType",
+            "ipvs": (
+                "Destination DrainPolicy ForwardingMethod IPVSTable Persistence Scope Service ServiceFlags ServiceKey Tunnel "
+                "TunnelFlags TunnelType"
+            ),
             "node": "open_node",
             "vips.health_check": "HealthCheck",
             "vips.model": "VIP Backend VIPSettings",

@@ -1,6 +1,7 @@
 """Keeps a node's sockets and locks out of the processes that its program forks.
 
-Close-on-exec does not help with a worker that never calls exec. It would hold the node's ports and locks for as long as it lives.
+Close-on-exec does not help with a worker that never calls exec. It would hold the node's ports and locks for as long as it
+lives.
 """
 
 from __future__ import annotations

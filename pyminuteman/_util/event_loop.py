@@ -12,5 +12,6 @@ def check_trio(caller: str) -> None:
     if not trio.lowlevel.in_trio_run():
         raise NoTrioLoop(
             f"{caller} runs on trio, and no trio loop runs here. Call it in an async function that trio.run(function) runs. "
-            "Under asyncio or without an event loop, use pyminuteman.open_node, which runs the store, sources and checks for you"
+            "Under asyncio or without an event loop, use pyminuteman.open_node, "
+            "which runs the store, sources and checks for you"
         )

@@ -1,6 +1,7 @@
 """The daemon's HTTP API (JSON, event stream, metrics, web page) and its clients.
 
-Needs the extra ``daemon``; :mod:`~pyminuteman.api.async_client` the extra ``client``, and :mod:`~pyminuteman.api.client` nothing.
+Needs the extra ``daemon``; :mod:`~pyminuteman.api.async_client` the extra ``client``, and :mod:`~pyminuteman.api.client`
+nothing.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The static files of the web page, read once. Their names are a fixed list, so that no path from a request reaches the disk."""
+"""The web page's static files, read once. Their names are a fixed list, so that no path from a request reaches the disk."""
 
 from __future__ import annotations
 

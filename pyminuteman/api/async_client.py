@@ -260,6 +260,7 @@ def _daemon_error(error: HttpError, path: Path, *, is_change: bool) -> DaemonErr
     if is_connecting and cause is not None:
         return no_connection(cause, path)
     if cause is not None and cause.errno in {EINVAL, ENOTCONN}:
-        # If the socket's queue is full, trio takes connect's EAGAIN for EINPROGRESS, and returns a socket that is not connected.
+        # If the socket's queue is full, trio takes connect's EAGAIN for EINPROGRESS,
+        # and returns a socket that is not connected.
         return no_connection(BlockingIOError(EAGAIN, "the queue is full"), path)
     return request_failed(str(error), path, is_change=is_change)

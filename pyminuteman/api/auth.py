@@ -1,10 +1,10 @@
 """Access control and request limits.
 
 1. Over the unix socket anyone who can connect may read; root, the daemon's user and the socket's group may write.
-2. Over TCP everything but ``/healthz`` needs a token or a verified certificate. Against DNS rebinding, ``Host`` must be an address,
-   ``localhost`` or a configured name.
-3. Cross-site requests are rejected (``Origin``, ``Sec-Fetch-Site``), and there is no CORS. Writes must be JSON, and over TCP must be
-   same-origin or carry the header ``X-Minuteman``, which forms and images cannot send.
+2. Over TCP everything but ``/healthz`` needs a token or a verified certificate. Against DNS rebinding, ``Host`` must be an
+   address, ``localhost`` or a configured name.
+3. Cross-site requests are rejected (``Origin``, ``Sec-Fetch-Site``), and there is no CORS. Writes must be JSON, and over TCP
+   must be same-origin or carry the header ``X-Minuteman``, which forms and images cannot send.
 4. Every request has a deadline and a body size limit; every response has browser security headers.
 """
 

@@ -1,7 +1,7 @@
 """Events as a stream (``text/event-stream``) and as a list.
 
-A reader has a position in the bounded event log, not a queue of its own. The server disconnects and counts readers that stop reading;
-a reader that falls behind the log gets a ``missed`` event.
+A reader has a position in the bounded event log, not a queue of its own. The server disconnects and counts readers that stop
+reading; a reader that falls behind the log gets a ``missed`` event.
 
 A position is a daemon run (``life``) and an event id. A position from another run replays all retained events.
 """

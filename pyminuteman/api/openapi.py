@@ -147,7 +147,9 @@ _SINCE: Final[Plain] = {
     "name": "since",
     "in": "query",
     "schema": {"type": "string"},
-    "description": "The `at` of an earlier response: list only VIPs changed since, without connections. An unknown value lists all.",
+    "description": (
+        "The `at` of an earlier response: list only VIPs changed since, without connections. An unknown value lists all."
+    ),
 }
 _OF: Final[Plain] = {
     "name": "of",
@@ -215,11 +217,11 @@ def _events() -> Plain:
             "operationId": "events",
             "summary": "Stream or list events",
             "description": (
-                "Each event has the fields id (the life and a number, for Last-Event-ID), event (its kind) and data (JSON, see the schema "
-                "Event). The first event is `hello`, with {life, id, oldest, newest}. Its life identifies the run of the daemon, and the "
-                "stream begins after its id. That id is the number from Last-Event-ID or since, 0 if that belongs to another life, or the "
-                "newest if neither is given. `missed` has {from, to}, the numbers that are no longer kept. `bye` announces a shutdown. "
-                "A keepalive comment is sent every 15 s."
+                "Each event has the fields id (the life and a number, for Last-Event-ID), event (its kind) and data (JSON, see "
+                "the schema Event). The first event is `hello`, with {life, id, oldest, newest}. Its life identifies the run "
+                "of the daemon, and the stream begins after its id. That id is the number from Last-Event-ID or since, 0 if "
+                "that belongs to another life, or the newest if neither is given. `missed` has {from, to}, "
+                "the numbers that are no longer kept. `bye` announces a shutdown. A keepalive comment is sent every 15 s."
             ),
             "parameters": [
                 {
@@ -287,7 +289,10 @@ def document() -> Plain:
         "info": {
             "title": "minuteman",
             "version": "1",
-            "description": "The API of the pyminuteman daemon shows and changes the state of this node and its cluster. See docs/reference/api.md.",
+            "description": (
+                "The API of the pyminuteman daemon shows and changes the state of this node and its cluster. "
+                "See docs/reference/api.md."
+            ),
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "servers": [{"url": "/"}],

@@ -111,7 +111,10 @@ def load_tokens(path: Path) -> Tokens:
             or not _MIN_TOKEN_LENGTH <= len(token) <= _MAX_TOKEN_LENGTH
             or not token.isprintable()
         ):
-            reason = f"expected a token of {_MIN_TOKEN_LENGTH} to {_MAX_TOKEN_LENGTH} characters, with 'read' before it if it may only read"
+            reason = (
+                f"expected a token of {_MIN_TOKEN_LENGTH} to {_MAX_TOKEN_LENGTH} characters, "
+                "with 'read' before it if it may only read"
+            )
             raise ConfigurationError(path, f"line {number}", reason)
         tokens.append((token, write))
     if not tokens:

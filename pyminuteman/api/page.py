@@ -1,10 +1,10 @@
 """The web page, rendered from the answers of the API; complete without JavaScript.
 
-``page.html`` is the template; ``page.json`` describes the tables, shapes and events shared with the scripts. For accessibility, every
-state is shown as a word, a shape and a colour.
+``page.html`` is the template; ``page.json`` describes the tables, shapes and events shared with the scripts. For accessibility,
+every state is shown as a word, a shape and a colour.
 
-Names, labels and reasons come from other machines: markup is escaped and control characters become U+FFFD (:func:`sanitize`). As a second
-defence, the content security policy forbids inline scripts and styles.
+Names, labels and reasons come from other machines: markup is escaped and control characters become U+FFFD (:func:`sanitize`).
+As a second defence, the content security policy forbids inline scripts and styles.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ OPEN_MAX: Final = 60
 OPEN_BACKENDS_MAX: Final = 15
 """Backend tables start expanded up to this many backends in total."""
 ROWS_MAX: Final = 2_000
-"""Limit on backends and on members in the page; the rest are only counted. 2,000 rows take about 0.8 MB and 0.1 s, so render in a thread."""
+"""Limit on backends and on members in the page; the rest are only counted.
+
+2,000 rows take about 0.8 MB and 0.1 s, so render in a thread.
+"""
 TEXT_MAX: Final = 500
 """Longer texts are cut to this many characters, ending in an ellipsis."""
 _STANDBYS_MAX: Final = 5

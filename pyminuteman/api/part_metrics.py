@@ -182,9 +182,13 @@ SECOND_CHANCE: Final = Part(
         "refusals_total": "Refusals of new connections that the kernel reported: at most 1,000 a second.",
         "repeated_syns_total": "Repeated SYNs without an answer that the kernel reported: at most 100 a second.",
         "retried_total": "Connections that were given another backend.",
-        "passed_total": "Reported refusals that reached their clients, because no other backend answered or no chance was left.",
+        "passed_total": (
+            "Reported refusals that reached their clients, because no other backend answered or no chance was left."
+        ),
         "nudges_total": "Packets that were sent to make a retried client repeat its SYN at once.",
-        "missed_nudges_total": "Retried connections that got no such packet: their backend stayed in use, or it could not be sent.",
+        "missed_nudges_total": (
+            "Retried connections that got no such packet: their backend stayed in use, or it could not be sent."
+        ),
         "overflows_total": "Times that reports were lost, because they came faster than they were read.",
         "probes_total": "Probes of backends and hosts from this host.",
         "ejections_total": "Times that a backend in use was taken out of a VIP because this host could not connect to it.",

@@ -36,15 +36,30 @@ def _booted_at() -> float:
 
 
 PROCESS: Final[Sequence[Metric[Callable[[Sequence[str]], float | None]]]] = (
-    Metric("minuteman_log_lines_dropped_total", COUNTER, "Log lines dropped because their reader was too slow.", lambda _: lines_dropped()),
+    Metric(
+        "minuteman_log_lines_dropped_total",
+        COUNTER,
+        "Log lines dropped because their reader was too slow.",
+        lambda _: lines_dropped(),
+    ),
     Metric("process_resident_memory_bytes", GAUGE, "Resident memory.", lambda stat: int(stat[_RSS]) * _PAGE),
     Metric("process_virtual_memory_bytes", GAUGE, "Virtual memory.", lambda stat: int(stat[_VSIZE])),
-    Metric("process_cpu_seconds_total", COUNTER, "User and system CPU time.", lambda stat: (int(stat[_UTIME]) + int(stat[_STIME])) / _TICKS),
+    Metric(
+        "process_cpu_seconds_total",
+        COUNTER,
+        "User and system CPU time.",
+        lambda stat: (int(stat[_UTIME]) + int(stat[_STIME])) / _TICKS,
+    ),
     Metric("process_open_fds", GAUGE, "Open file descriptors.", lambda _: _open_files()),
     Metric("process_max_fds", GAUGE, "Limit on open file descriptors.", lambda _: _max_files()),
-    Metric("process_start_time_seconds", GAUGE, "When the process started, in seconds since the epoch.", lambda stat: _booted_at() + int(stat[_STARTTIME]) / _TICKS),
+    Metric(
+        "process_start_time_seconds",
+        GAUGE,
+        "When the process started, in seconds since the epoch.",
+        lambda stat: _booted_at() + int(stat[_STARTTIME]) / _TICKS,
+    ),
     Metric("process_threads", GAUGE, "Threads.", lambda stat: int(stat[_THREADS])),
-)  # fmt: skip
+)
 """Each function takes the fields of ``/proc/self/stat``."""
 
 

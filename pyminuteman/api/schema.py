@@ -1,7 +1,7 @@
 """The API's response types, shared by the daemon, the OpenAPI document, the async client and nodes inside programs. Pure.
 
-Fields are stable and always present, in this order. A new field needs a default, because older daemons do not send it. Constraints on
-values are documented but not checked, because newer daemons may send new values.
+Fields are stable and always present, in this order. A new field needs a default, because older daemons do not send it.
+Constraints on values are documented but not checked, because newer daemons may send new values.
 """
 
 from __future__ import annotations
@@ -182,8 +182,8 @@ class Summary(Struct):
     verdict: Annotated[
         str,
         described(
-            "bad: a VIP has no backend, no node holds its floating address, or the kernel cannot be written; unknown: this node "
-            "cannot tell",
+            "bad: a VIP has no backend, no node holds its floating address, or the kernel cannot be written; "
+            "unknown: this node cannot tell",
             enum=["good", "degraded", "bad", "unknown"],
         ),
     ] = "unknown"
@@ -219,7 +219,8 @@ class Status(Answer, kw_only=True):
     state: Annotated[
         str,
         described(
-            "waiting: before the first sync; held: a change that would remove too much needs confirmation; degraded: see problems",
+            "waiting: before the first sync; held: a change that would remove too much needs confirmation; "
+            "degraded: see problems",
             enum=["waiting", "running", "held", "degraded"],
         ),
     ]
@@ -303,7 +304,8 @@ class Drain(Struct):
     unknown: Annotated[
         list[Label],
         described(
-            "Nodes that have not reported yet. Nodes of the first release never report, and all nodes stop reporting after a day."
+            "Nodes that have not reported yet. Nodes of the first release never report, "
+            "and all nodes stop reporting after a day."
         ),
     ]
 
@@ -427,8 +429,8 @@ class VIP(Struct):
     state: Annotated[
         str,
         described(
-            "in: all backends are in use; partial: some are out on purpose (drained, weight 0); degraded: some fail; out: none is in use; empty: its "
-            "source lists no backends",
+            "in: all backends are in use; partial: some are out on purpose (drained, weight 0); degraded: some fail; "
+            "out: none is in use; empty: its source lists no backends",
             enum=["in", "partial", "degraded", "out", "empty", ""],
         ),
     ] = ""

@@ -1,7 +1,7 @@
 """The status summary: the problems in a few words each, with their age and what they affect. Pure.
 
-Drains and backends of weight 0 are not problems, but a VIP left without a usable backend is, even on purpose. An isolated or starting
-node reports ``unknown``.
+Drains and backends of weight 0 are not problems, but a VIP left without a usable backend is, even on purpose. An isolated or
+starting node reports ``unknown``.
 """
 
 from __future__ import annotations

@@ -22,27 +22,102 @@ _ROWS_AT_ONCE: Final = 256
 _Numbers: TypeAlias = tuple[int, ...]
 
 SERVICES: Final[Sequence[Metric[Callable[[ServiceStatistics], int]]]] = (
-    Metric("minuteman_ipvs_service_connections_total", COUNTER, "Connections of a service.", lambda stats: stats.counters.connections),
-    Metric("minuteman_ipvs_service_incoming_packets_total", COUNTER, "Packets from clients of a service.", lambda stats: stats.counters.in_packets),
-    Metric("minuteman_ipvs_service_outgoing_packets_total", COUNTER, "Packets to clients of a service; only with masquerading.", lambda stats: stats.counters.out_packets),
-    Metric("minuteman_ipvs_service_incoming_bytes_total", COUNTER, "Bytes from clients of a service.", lambda stats: stats.counters.in_bytes),
-    Metric("minuteman_ipvs_service_outgoing_bytes_total", COUNTER, "Bytes to clients of a service; only with masquerading.", lambda stats: stats.counters.out_bytes),
-)  # fmt: skip
+    Metric(
+        "minuteman_ipvs_service_connections_total",
+        COUNTER,
+        "Connections of a service.",
+        lambda stats: stats.counters.connections,
+    ),
+    Metric(
+        "minuteman_ipvs_service_incoming_packets_total",
+        COUNTER,
+        "Packets from clients of a service.",
+        lambda stats: stats.counters.in_packets,
+    ),
+    Metric(
+        "minuteman_ipvs_service_outgoing_packets_total",
+        COUNTER,
+        "Packets to clients of a service; only with masquerading.",
+        lambda stats: stats.counters.out_packets,
+    ),
+    Metric(
+        "minuteman_ipvs_service_incoming_bytes_total",
+        COUNTER,
+        "Bytes from clients of a service.",
+        lambda stats: stats.counters.in_bytes,
+    ),
+    Metric(
+        "minuteman_ipvs_service_outgoing_bytes_total",
+        COUNTER,
+        "Bytes to clients of a service; only with masquerading.",
+        lambda stats: stats.counters.out_bytes,
+    ),
+)
 BACKENDS: Final[Sequence[Metric[Callable[[Destination, DestinationStatistics], int]]]] = (
-    Metric("minuteman_ipvs_backend_connections_total", COUNTER, "Connections of a backend.", lambda _, stats: stats.counters.connections),
-    Metric("minuteman_ipvs_backend_incoming_packets_total", COUNTER, "Packets from clients to a backend.", lambda _, stats: stats.counters.in_packets),
-    Metric("minuteman_ipvs_backend_outgoing_packets_total", COUNTER, "Packets from a backend to clients; only with masquerading.", lambda _, stats: stats.counters.out_packets),
-    Metric("minuteman_ipvs_backend_incoming_bytes_total", COUNTER, "Bytes from clients to a backend.", lambda _, stats: stats.counters.in_bytes),
-    Metric("minuteman_ipvs_backend_outgoing_bytes_total", COUNTER, "Bytes from a backend to clients; only with masquerading.", lambda _, stats: stats.counters.out_bytes),
-    Metric("minuteman_ipvs_backend_connections_active", GAUGE, "Established connections.", lambda _, stats: stats.connections.active),
-    Metric("minuteman_ipvs_backend_connections_inactive", GAUGE, "Connections in any other state, and all UDP.", lambda _, stats: stats.connections.inactive),
+    Metric(
+        "minuteman_ipvs_backend_connections_total",
+        COUNTER,
+        "Connections of a backend.",
+        lambda _, stats: stats.counters.connections,
+    ),
+    Metric(
+        "minuteman_ipvs_backend_incoming_packets_total",
+        COUNTER,
+        "Packets from clients to a backend.",
+        lambda _, stats: stats.counters.in_packets,
+    ),
+    Metric(
+        "minuteman_ipvs_backend_outgoing_packets_total",
+        COUNTER,
+        "Packets from a backend to clients; only with masquerading.",
+        lambda _, stats: stats.counters.out_packets,
+    ),
+    Metric(
+        "minuteman_ipvs_backend_incoming_bytes_total",
+        COUNTER,
+        "Bytes from clients to a backend.",
+        lambda _, stats: stats.counters.in_bytes,
+    ),
+    Metric(
+        "minuteman_ipvs_backend_outgoing_bytes_total",
+        COUNTER,
+        "Bytes from a backend to clients; only with masquerading.",
+        lambda _, stats: stats.counters.out_bytes,
+    ),
+    Metric(
+        "minuteman_ipvs_backend_connections_active",
+        GAUGE,
+        "Established connections.",
+        lambda _, stats: stats.connections.active,
+    ),
+    Metric(
+        "minuteman_ipvs_backend_connections_inactive",
+        GAUGE,
+        "Connections in any other state, and all UDP.",
+        lambda _, stats: stats.connections.inactive,
+    ),
     Metric("minuteman_ipvs_backend_weight", GAUGE, "Weight in the kernel.", lambda row, _: row.weight),
-)  # fmt: skip
+)
 OUTCOMES: Final[Sequence[Metric[Callable[[Outcome], int]]]] = (
-    Metric("minuteman_connections_opened_total", COUNTER, "Connections from this host that were established.", lambda outcome: outcome.opened),
-    Metric("minuteman_connections_failed_total", COUNTER, "Connections from this host that were never established, or cut when their backend was removed.", lambda outcome: outcome.failed),
-    Metric("minuteman_connections_reset_total", COUNTER, "Connections from this host that were refused, or ended by a RST between two readings.", lambda outcome: outcome.reset),
-)  # fmt: skip
+    Metric(
+        "minuteman_connections_opened_total",
+        COUNTER,
+        "Connections from this host that were established.",
+        lambda outcome: outcome.opened,
+    ),
+    Metric(
+        "minuteman_connections_failed_total",
+        COUNTER,
+        "Connections from this host that were never established, or cut when their backend was removed.",
+        lambda outcome: outcome.failed,
+    ),
+    Metric(
+        "minuteman_connections_reset_total",
+        COUNTER,
+        "Connections from this host that were refused, or ended by a RST between two readings.",
+        lambda outcome: outcome.reset,
+    ),
+)
 LATENCY: Final[Metric[Callable[[Outcome], Latency | None]]] = Metric(
     "minuteman_connection_latency_seconds",
     HISTOGRAM,

@@ -1,7 +1,7 @@
 """Change tracking for VIPs, so that clients can fetch only differences. Pure.
 
-The desired state reuses the object of an unchanged VIP, so states are compared by identity. Counters (connections, their outcomes, the
-time of a health check) are not changes.
+The desired state reuses the object of an unchanged VIP, so states are compared by identity. Counters (connections, their
+outcomes, the time of a health check) are not changes.
 """
 
 from __future__ import annotations

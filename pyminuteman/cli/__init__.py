@@ -42,8 +42,9 @@ GROUPS: Final = {
 }
 """Each subcommand's module, and the help line shown without importing it.
 
-The module defines ``group``, or a command such as ``check_config_command`` for ``check-config``. List new names in :data:`SECTIONS` too.
-Commands that read the daemon's configuration take ``--config`` and ``--set`` from :mod:`pyminuteman.cli.config_options`.
+The module defines ``group``, or a command such as ``check_config_command`` for ``check-config``. List new names in
+:data:`SECTIONS` too. Commands that read the daemon's configuration take ``--config`` and ``--set`` from
+:mod:`pyminuteman.cli.config_options`.
 """
 
 SECTIONS: Final = {

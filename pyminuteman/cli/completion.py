@@ -47,7 +47,10 @@ def _matching(words: list[str], incomplete: str) -> list[str]:
 
 
 def _fetch(ctx: click.Context, route: str, name: str) -> list[dict[str, Any]]:
-    """Fetch a list from the daemon; empty on failure. A thread bounds the total time, since the client's timeout is per read."""
+    """Fetch a list from the daemon; empty on failure.
+
+    A thread bounds the total time, since the client's timeout is per read.
+    """
     from pyminuteman.api.client import DaemonClient  # noqa: PLC0415 - only when a shell asks
 
     rows: list[dict[str, Any]] = []

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 
 CONFIG: Final = Path("/etc/minuteman/config.toml")
 
-_NO_FILE: Final = """there is no such file. Run 'minuteman init' to write one, or name another with --config. This is a minimal configuration ('man minuteman.toml' lists all keys):
+_NO_FILE: Final = """there is no such file. Run 'minuteman init' to write one, or name another with --config. \
+This is a minimal configuration ('man minuteman.toml' lists all keys):
 
   [cluster]
   contacts = ["10.0.0.1", "10.0.0.2"]        # some of the nodes

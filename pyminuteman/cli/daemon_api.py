@@ -37,7 +37,10 @@ def ask(client: DaemonClient, route: str, view: Callable[[Any], T]) -> tuple[Any
     answer = client.get(route)
     version = answer.get("version") if isinstance(answer, dict) else None
     if version != _VERSION:
-        msg = f"the daemon answers {route} in version {version!r}, and this command needs {_VERSION}: use the same release for both"
+        msg = (
+            f"the daemon answers {route} in version {version!r}, and this command needs {_VERSION}: "
+            "use the same release for both"
+        )
         raise DaemonUnreachable(msg)
     try:
         return answer, view(answer)

@@ -64,7 +64,8 @@ def status_lines(status: Plain, now: datetime) -> list[str]:
     store = status["store"]
     lines.append(f"members: {members}")
     lines.append(
-        f"store: {store['engine']}, {'ready' if store['ready'] else 'not ready'}, {counted(store['entries'], 'entry', 'entries')}"
+        f"store: {store['engine']}, {'ready' if store['ready'] else 'not ready'}, "
+        f"{counted(store['entries'], 'entry', 'entries')}"
     )
     if store["problem"]:
         lines.append(f"  ! {store['problem']}")

@@ -62,8 +62,8 @@ def trace_command(
 ) -> int:
     """Connect to a VIP and to each of its backends, and show at which step a connection is lost.
 
-    Give VIP as 198.18.0.1:80, as tcp://198.18.0.1:80, or as a name that the daemon knows. An address alone is enough if it has only
-    one port. The command changes nothing on the host. The exit code is 1 if a connection is lost.
+    Give VIP as 198.18.0.1:80, as tcp://198.18.0.1:80, or as a name that the daemon knows. An address alone is enough if it has
+    only one port. The command changes nothing on the host. The exit code is 1 if a connection is lost.
     """
     typed = normalize_vip(vip.strip().rstrip("/"))
     if "://" in typed and typed.partition("://")[0] not in PROTOCOLS:
@@ -201,7 +201,10 @@ def _with_reason(result: Result, refusals: Sequence[Any], *, has_daemon: bool) -
         what = f"{verdict.what}, because the daemon has refused a claim: {refusals[0]['reason']}"
         fix = "allow it in a [[policy.rule]] of the configuration, and run: minuteman reload"
         if refusals[0]["cause"] == "address":
-            fix = f"add the network of {result.target.address} to ipvs.managed, or to vip_networks of the [[policy.rule]] for its source"
+            fix = (
+                f"add the network of {result.target.address} to ipvs.managed, "
+                "or to vip_networks of the [[policy.rule]] for its source"
+            )
         return replace(result, verdict=verdict._replace(what=what, fix=fix))
     if not has_daemon and verdict.fix.startswith(("minuteman vips", "minuteman backends")):
         return replace(result, verdict=verdict._replace(fix="start the daemon; `minuteman ipvs list` shows what IPVS has"))
@@ -214,7 +217,10 @@ def _with_holder(result: Result, floating: FloatingAddress) -> Result:
     if verdict.step is not Step.IPVS:
         return result
     if floating.holder is not None and result.place != HOST and verdict.what.startswith("it was answered"):
-        what = f"it was answered, but not through this host's IPVS. That is right for a client on the LAN, if the holder, {floating.holder}, is another host"
+        what = (
+            "it was answered, but not through this host's IPVS. "
+            f"That is right for a client on the LAN, if the holder, {floating.holder}, is another host"
+        )
         return replace(result, result="unknown", verdict=Verdict(None, what))
     return result
 

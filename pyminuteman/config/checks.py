@@ -76,8 +76,8 @@ def _check_node(config: Configuration) -> None:
         if at is not None and not is_loopback(at.address) and cluster.key_file is None and not cluster.insecure:
             raise Invalid(
                 ("node", key),
-                f"{key} {at} can be reached by others, and there is no key: set cluster.key_file (`minuteman keys generate` makes one), "
-                "or cluster.insecure = true to run without one",
+                f"{key} {at} can be reached by others, and there is no key: "
+                "set cluster.key_file (`minuteman keys generate` makes one), or cluster.insecure = true to run without one",
             )
     if node.advertise is not None:
         if node.advertise.address in WILDCARDS or node.advertise.port == 0:

@@ -1,6 +1,7 @@
 """The daemon's settings. Sections that belong to a component are defined beside its code. Pure.
 
-The names here are the keys of the files: ``[node] bind`` is ``config.node.bind``. docs/reference/configuration.md is written from these classes.
+The names here are the keys of the files: ``[node] bind`` is ``config.node.bind``. docs/reference/configuration.md is written
+from these classes.
 """
 
 from __future__ import annotations

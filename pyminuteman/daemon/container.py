@@ -1,7 +1,7 @@
 """Checks what the host must give to the daemon's container, before anything is changed.
 
-Only ``MINUTEMAN_CONTAINER``, which our image sets, turns the checks on. Nothing is guessed from the surroundings: systemd's unit
-has a read-only /proc/sys too, and a container can be a whole host that keeps its files.
+Only ``MINUTEMAN_CONTAINER``, which our image sets, turns the checks on. Nothing is guessed from the surroundings: systemd's
+unit has a read-only /proc/sys too, and a container can be a whole host that keeps its files.
 """
 
 from __future__ import annotations
@@ -68,16 +68,16 @@ def _kernel_lacks(config: Configuration) -> Iterator[str]:
     }
     if wrong:
         yield (
-            f"VIPs need sysctls that this container cannot set, because /proc/sys is read-only. On the host, type: {how_to_set(wrong)}"
-            " && echo ip_vs >> /etc/modules-load.d/90-minuteman.conf"
+            "VIPs need sysctls that this container cannot set, because /proc/sys is read-only. "
+            f"On the host, type: {how_to_set(wrong)} && echo ip_vs >> /etc/modules-load.d/90-minuteman.conf"
         )
 
 
 def _shares_network() -> bool:
     """Whether another program listens on a unix socket of this network namespace.
 
-    On the host, the engine that started us does. A namespace that was made for this container has no listener yet. Devices would
-    not tell: a host that is itself a container has a veth as its uplink too.
+    On the host, the engine that started us does. A namespace that was made for this container has no listener yet. Devices
+    would not tell: a host that is itself a container has a veth as its uplink too.
     """
     return any(line.split()[3:4] == [_LISTENING] for line in Path("/proc/net/unix").read_bytes().splitlines())
 

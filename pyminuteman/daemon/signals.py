@@ -23,8 +23,8 @@ _log = logging.getLogger("pyminuteman.daemon")
 class SignalHandler:
     """Signal handling: HUP reloads, USR1 logs the state, TERM and INT stop the daemon, USR2 leaves the cluster and stops it.
 
-    PWR stops it because its host is shutting down. During startup, or on a second stop signal, ``at_once`` is cancelled. The first
-    TERM beside USR2 or PWR does not count as a second signal, because service managers send one.
+    PWR stops it because its host is shutting down. During startup, or on a second stop signal, ``at_once`` is cancelled. The
+    first TERM beside USR2 or PWR does not count as a second signal, because service managers send one.
 
     Attributes:
         leaves: Whether the daemon is leaving the cluster for good.

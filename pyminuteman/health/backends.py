@@ -17,7 +17,7 @@ MakeCheck = Callable[[Backend], Check]
 
 
 def parse_check(text: str) -> MakeCheck:
-    """Parse a check such as ``tcp``, ``http:/PATH`` or ``exec:/PROGRAM`` (called with address and port) into a factory of checks.
+    """Parse a check such as ``tcp``, ``http:/PATH`` or ``exec:/PROGRAM`` (run with address and port) into a factory of checks.
 
     Raises:
         InvalidCheckError: The text is not a check for TCP backends.

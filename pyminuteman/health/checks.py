@@ -247,7 +247,8 @@ class CommandCheck:
         name = self.command[0]
         read, write = os.pipe()
         try:
-            # Capabilities are dropped in a throwaway thread. Waiting costs nothing: the process stalls from fork to exec anyway.
+            # Capabilities are dropped in a throwaway thread.
+            # Waiting costs nothing: the process stalls from fork to exec anyway.
             process = in_own_thread(partial(self._start, write))
         except BaseException:
             os.close(read)

@@ -3,8 +3,8 @@
 1. A table of the kernel is at fault while it *loses* packets. One that is only well filled excuses nothing.
 2. Its counters are compared between two readings. If the first is old, the losses may be old too, so they count only if the
    table is still nearly full.
-3. A full conntrack table first evicts connections that have had no answer yet, and drops packets only if it finds none. Evictions
-   count when they are so frequent that they may well hit a check.
+3. A full conntrack table first evicts connections that have had no answer yet, and drops packets only if it finds none.
+   Evictions count when they are so frequent that they may well hit a check.
 """
 
 from __future__ import annotations

@@ -73,8 +73,8 @@ class Adoptions:
 
     def _describe(self, keys: frozenset[ServiceKey]) -> str:
         return (
-            f"adopted, and as before not masqueraded: {abbreviate(sorted(keys))}. The backends must route their replies through "
-            f"this host. To masquerade instead, delete {self._path or FILE_NAME} and restart the daemon"
+            f"adopted, and as before not masqueraded: {abbreviate(sorted(keys))}. The backends must route their replies "
+            f"through this host. To masquerade instead, delete {self._path or FILE_NAME} and restart the daemon"
         )
 
     def _read(self, path: Path) -> None:

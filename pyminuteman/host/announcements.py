@@ -245,7 +245,10 @@ class VIPAddresses:
 
     @staticmethod
     def _restore(links: Links, link: Link, routed: Iterable[str]) -> None:
-        """With a device's last IPv4 address, the kernel removes all its routes (fib_inetaddr_event in net/ipv4/fib_frontend.c)."""
+        """With a device's last IPv4 address, the kernel removes all its routes.
+
+        See fib_inetaddr_event in net/ipv4/fib_frontend.c.
+        """
         links.change(Announce.ROUTE, link, routed, add=True)
 
     def _device(self, links: Links) -> Link:

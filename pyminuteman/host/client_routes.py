@@ -1,18 +1,19 @@
 """The routes by which this host's own programs reach its VIPs. Calls block, and may raise HostSetupError.
 
-A program's packet is built for the local route to the VIP, and only then does IPVS send it to a backend. The route that the kernel
-makes for an address is wrong for that in three ways, so ours goes before it:
+A program's packet is built for the local route to the VIP, and only then does IPVS send it to a backend. The route that the
+kernel makes for an address is wrong for that in three ways, so ours goes before it:
 
 1. It forgets what routers say about the path's MTU, so an IPv4 upload hangs at a tunnel. The kernel files that under the route
    whose device the packet left by (__ip_rt_update_pmtu in net/ipv4/route.c), which is lo. So our route names lo.
-2. Every datagram fits the loopback's MTU, so it is marked "don't fragment", and IPVS drops it if it is too large for the way to the
-   backend (ensure_mtu_is_adequate in ip_vs_xmit.c). A route whose MTU is *locked* sets no such mark (ip_dont_fragment in
+2. Every datagram fits the loopback's MTU, so it is marked "don't fragment", and IPVS drops it if it is too large for the way to
+   the backend (ensure_mtu_is_adequate in ip_vs_xmit.c). A route whose MTU is *locked* sets no such mark (ip_dont_fragment in
    include/net/ip.h). Only an address with a UDP service gets that, since TCP does better by finding the path's MTU.
-3. Its source is the VIP itself, so a scheduler that hashes the client's address takes all hosts for one client. Such a VIP gets a
-   source that only this host has, and only for this VIP. The host's own address would not do: IPVS tells replies apart by the
+3. Its source is the VIP itself, so a scheduler that hashes the client's address takes all hosts for one client. Such a VIP gets
+   a source that only this host has, and only for this VIP. The host's own address would not do: IPVS tells replies apart by the
    client's address and port, and would take those of a direct connection from the same port for its own.
 
-IPv6 needs only the third. It has no cure for the second, because IPVS refuses any large datagram that did not arrive in fragments.
+IPv6 needs only the third. It has no cure for the second, because IPVS refuses any large datagram that did not arrive in
+fragments.
 """
 
 from __future__ import annotations

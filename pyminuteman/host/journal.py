@@ -186,7 +186,10 @@ def check_journal(directory: Path) -> Finding:
         fix = "minuteman doctor --fix sets it aside"
         return Finding(identity, Severity.WARNING, problem, _WHY, fix, fixable=True)
     if os.path.lexists(directory / _ASIDE):
-        what = f"a journal that could not be read was set aside as {directory / _ASIDE}: --undo cannot revert the changes recorded there"
+        what = (
+            f"a journal that could not be read was set aside as {directory / _ASIDE}: "
+            "--undo cannot revert the changes recorded there"
+        )
         return Finding(identity, Severity.INFO, what, _WHY, "remove it when it is no longer needed")
     return Finding(identity, Severity.OK, "set-up changes can be undone", _WHY)
 

@@ -1,10 +1,12 @@
 """Decides what the packet filter lists, so that its rules touch only what is ours.
 
-1. An address is ours alone if we announce it, no other device has it, and none of its services is exempt by rule 3. Then all its
-   ports are masqueraded, bypassed and guarded. At any other address only our own services are listed, and nothing is guarded.
+1. An address is ours alone if we announce it, no other device has it, and none of its services is exempt by rule 3. Then all
+   its ports are masqueraded, bypassed and guarded. At any other address only our own services are listed, and nothing is
+   guarded.
 2. The guard lets the IPVS services of others pass.
 3. An adopted service is not masqueraded if somebody else holds its address, unless our rules masqueraded it when we started.
-4. Our own lease of a floating address does not count as another device's. While it lasts, the address is guarded even without a VIP.
+4. Our own lease of a floating address does not count as another device's. While it lasts, the address is guarded even without a
+   VIP.
 """
 
 from __future__ import annotations
@@ -55,7 +57,8 @@ class Listing:
             self._inherited = self._masqueraded_by(firewall)
         has_lost_floating = not (self._addresses - everything.addresses).isdisjoint(self._settings.floating)
         if reread or has_lost_floating or not everything.addresses <= self._addresses:
-            # The guard of nftables is behind IPVS, and meets only services that end at this host. Those can wait for a rereading.
+            # The guard of nftables is behind IPVS, and meets only services that end at this host.
+            # Those can wait for a rereading.
             self._read_others(with_services=firewall.parts.guard and (reread or firewall.engine.name != "nft"))
         self._addresses = everything.addresses
         self._ours.update(services if firewall.parts.guard else ())

@@ -1,6 +1,7 @@
 """Requests to the kernel by netlink(7), and the encoding of their messages and attributes. Calls block.
 
-Headers are in the host's byte order. Callers that must not block use :func:`message` and :func:`messages` on a socket of their own.
+Headers are in the host's byte order. Callers that must not block use :func:`message` and :func:`messages` on a socket of their
+own.
 """
 
 from __future__ import annotations
@@ -120,7 +121,8 @@ def _read_dump(kernel: socket.socket) -> tuple[list[bytes], bool]:
 def carry_out(kernel: socket.socket, requests: Sequence[Request]) -> dict[int, int]:
     """Send requests in batches. Return the error number of each that was refused, by its index.
 
-    The kernel handles them in order, and reports every error unasked (netlink_rcv_skb). So only a batch's last one needs an answer.
+    The kernel handles them in order, and reports every error unasked (netlink_rcv_skb). So only a batch's last one needs an
+    answer.
     """
     errors: dict[int, int] = {}
     for first in range(0, len(requests), _BATCH):

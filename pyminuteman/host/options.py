@@ -51,7 +51,10 @@ class HostSettings:
 
     @property
     def parts(self) -> Parts:
-        """The packet filter rules to install. Where all else is switched off, the filter is not touched for the clamp either."""
+        """The packet filter rules to install.
+
+        Where all else is switched off, the filter is not touched for the clamp either.
+        """
         if self.announce == "inside":  # connections come from the namespace's own address, and it routes for nobody
             return Parts(masquerade=False, guard=False, bypass=False, clamp=True)
         parts = Parts(self.masquerade != "none", self.guard and self.announce != "none", self.portmap_bypass)

@@ -299,15 +299,18 @@ class HostSetup:
     def clear_floating(self, addresses: frozenset[str]) -> bool:
         """Let the next audit announce these floating addresses; return whether that is news. Never blocks.
 
-        Until the LAN has been asked, one of them may be another machine's, which our device would hide from this host. An address
-        is never withheld again, so that what works on this host keeps working if a stranger appears later.
+        Until the LAN has been asked, one of them may be another machine's, which our device would hide from this host. An
+        address is never withheld again, so that what works on this host keeps working if a stranger appears later.
         """
         is_news = not self._withheld.isdisjoint(addresses)
         self._withheld -= addresses
         return is_news
 
     def guarded_floating(self) -> frozenset[str]:
-        """The floating addresses that this host may answer for, because the packet filter has its rules for them. Never blocks."""
+        """The floating addresses that this host may answer for, because the packet filter has its rules for them.
+
+        Never blocks.
+        """
         if self._filter is None:
             return frozenset(self.settings.floating)
         listed = self._cache.listed
@@ -325,7 +328,10 @@ class HostSetup:
         return [*found, *self.adoptions.status()]
 
     def status(self) -> tuple[StepStatus, ...]:
-        """The last result of each step. A sysctl that is left to the administrator is not listed: any value would pass as ok."""
+        """The last result of each step.
+
+        A sysctl that is left to the administrator is not listed: any value would pass as ok.
+        """
         problems = dict(self._cache.problems)
         own = [step.name for step in self.steps() if not isinstance(step, SysctlStep) or step.setting.is_written]
         names = list(dict.fromkeys([*own, *problems]))

@@ -87,7 +87,8 @@ def settings(*, conntrack: bool = True, persistent: bool = True, forward: bool =
     """The sysctls that a host needs.
 
     Args:
-        conntrack: Whether connections are masqueraded (and not only routed or tunnelled), or a packet filter looks at their state.
+        conntrack: Whether connections are masqueraded (and not only routed or tunnelled), or a packet filter looks at their
+            state.
         persistent: Whether any VIP is persistent, or may become so.
         forward: Whether this host serves other machines, so that set-up may enable IP forwarding.
         ipv6: Whether there are IPv6 VIPs.

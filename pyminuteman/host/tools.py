@@ -27,7 +27,7 @@ class Answer:
     """The result of a command."""
 
     code: int
-    """The exit code; 127 if there is no such program, 126 if it cannot be started, 125 if it is unknown, 124 after a timeout."""
+    """The exit code: 127 if there is no such program, 126 if it cannot be started, 125 if unknown, 124 after a timeout."""
     output: str = ""
     error: str = ""
     """Its stderr as one line, truncated."""

@@ -86,11 +86,18 @@ else:
             "control": "KernelInformation SyncDaemon SyncRole Timeouts",
             "destination": "WEIGHT_MAX Destination ForwardingMethod Tunnel TunnelFlags TunnelType",
             "drain": "DrainPolicy",
-            "errors": "ApplyError DestinationExists InvalidDestinationError InvalidServiceError IPVSError IPVSUnavailableError KernelError NoSuchDestination NoSuchScheduler NoSuchService NotConverged NotPermitted OutsideScope ServiceExists SnapshotUnstable TableBusy Unsupported",
+            "errors": (
+                "ApplyError DestinationExists InvalidDestinationError InvalidServiceError IPVSError IPVSUnavailableError "
+                "KernelError NoSuchDestination NoSuchScheduler NoSuchService NotConverged NotPermitted OutsideScope "
+                "ServiceExists SnapshotUnstable TableBusy Unsupported"
+            ),
             "ipvsadm": "format_table",
             "ipvsadm_parser": "parse_table",
             "netlink": "NetlinkBackend",
-            "plan": "AddDestination AddService ApplyReport EditDestination EditService Flush Operation Plan RemoveDestination RemoveService Zero diff",
+            "plan": (
+                "AddDestination AddService ApplyReport EditDestination EditService Flush Operation Plan RemoveDestination "
+                "RemoveService Zero diff"
+            ),
             "scope": "Scope",
             "service": "Persistence Protocol Service ServiceFlags ServiceKey",
             "snapshot": "Desired Features Snapshot",

@@ -87,9 +87,9 @@ def missing_schedulers(backend: TableBackend, services: Iterable[bytes], *, only
     """Yield a NoSuchScheduler for each scheduler or engine of these packed services that the kernel lacks. No table changes.
 
     No list of names can tell, because a kernel may have schedulers of third parties. But ``ip_vs_add_service``
-    (``net/netfilter/ipvs/ip_vs_ctl.c``) looks up both names, and loads their modules, before it checks an IPv6 service's netmask.
-    So adding a service with the invalid prefix length 0 always fails: with ENOENT if one of them is missing, and with EINVAL
-    if not. A kernel without IPVS for IPv6 refuses earlier, and then the names pass.
+    (``net/netfilter/ipvs/ip_vs_ctl.c``) looks up both names, and loads their modules, before it checks an IPv6 service's
+    netmask. So adding a service with the invalid prefix length 0 always fails: with ENOENT if one of them is missing, and with
+    EINVAL if not. A kernel without IPVS for IPv6 refuses earlier, and then the names pass.
     """
     for names, record in {record[_NAMES]: record for record in services}.items():
         operation = AddService(service := Service.from_packed(record))

@@ -104,7 +104,10 @@ class Destination(records.Packed):
     (docs/internals/reconcile.md)."""
     forward: ForwardingMethod = ForwardingMethod.MASQUERADE
     upper_threshold: int = 0
-    """With this many connections, it gets no new ones; 0 means no limit. Newer kernels (such as Linux 6.1.192) refuse values above 2147483647."""
+    """With this many connections, it gets no new ones; 0 means no limit.
+
+    Newer kernels (such as Linux 6.1.192) refuse values above 2147483647.
+    """
     lower_threshold: int = 0
     """Below this many connections, it gets new ones again; 0 means three quarters of the upper threshold."""
     tunnel: Tunnel | None = None
@@ -129,7 +132,8 @@ class Destination(records.Packed):
         _set_upper_threshold(self, upper_threshold)
         _set_lower_threshold(self, lower_threshold)
         _set_tunnel(self, tunnel)
-        # The usual destination, masqueraded IPv4 without thresholds, is packed here. All else, and every error, is left to __post_init__.
+        # The usual destination, masqueraded IPv4 without thresholds, is packed here.
+        # All else, and every error, is left to __post_init__.
         if (
             type(self) is Destination
             and type(address) is str

@@ -226,7 +226,10 @@ def pack_service(service: Service, destinations: Collection[Destination]) -> Ent
         for destination in map(Destination.from_packed, rows):
             if destination.family != service.key.family and destination.forward != ForwardingMethod.TUNNEL:
                 families = ("IPv4", "IPv6") if service.key.family == IPV4 else ("IPv6", "IPv4")
-                msg = f"{service.key}: an {families[0]} service can reach the {families[1]} destination {destination} only by a tunnel"
+                msg = (
+                    f"{service.key}: an {families[0]} service can reach the {families[1]} destination {destination} "
+                    "only by a tunnel"
+                )
                 raise InvalidDestinationError(msg)
     return service.packed, flat
 

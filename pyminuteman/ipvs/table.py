@@ -374,7 +374,7 @@ class IPVSTable:
         return report
 
     def zero(self, key: ServiceKey | Service | None = None) -> None:
-        """Set counters to zero: of one service and its destinations, or of the whole table, including services outside the scope.
+        """Set counters to zero: of one service and its destinations, or of the whole table, even services outside the scope.
 
         Raises:
             NoSuchService: The requested service does not exist.
@@ -411,7 +411,8 @@ class IPVSTable:
         """Start a synchronisation daemon.
 
         Raises:
-            KernelError: EEXIST: a daemon of this role is running. ENODEV: no such interface. EINVAL: the interface has no multicast.
+            KernelError: EEXIST: a daemon of this role is running. ENODEV: no such interface. EINVAL: the interface has no
+                multicast.
             Unsupported: The daemon is running, but this kernel ignored the requested group, port, ttl or payload.
         """
         with self._locked() as backend:

@@ -48,8 +48,13 @@ else:
     __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
-            "errors": "InvalidKeyError InvalidOperationError StoreClosed StoreDatabaseError StoreError StoreLimitError StoreUnavailable TooManyKeys ValueTooLarge",
-            "operations": "Add AddElement Assign Disable Enable InMap Kind Operation Remove RemoveElement SharedKey SharedValue",
+            "errors": (
+                "InvalidKeyError InvalidOperationError StoreClosed StoreDatabaseError StoreError StoreLimitError "
+                "StoreUnavailable TooManyKeys ValueTooLarge"
+            ),
+            "operations": (
+                "Add AddElement Assign Disable Enable InMap Kind Operation Remove RemoveElement SharedKey SharedValue"
+            ),
             "store": "Changes Entry Store StoreLimits",
             "transfer": "Imported export_store import_store",
             "trio_driver": "GossipStore open_store",

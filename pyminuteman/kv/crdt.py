@@ -9,16 +9,16 @@ change adds at most one dot, and removes only dots that its writer has seen. :me
    joined to the old state is the new state: a few dozen bytes describe the change.
 3. A removed value leaves an empty set of dots and its context, until the tombstone time is over.
 
-==========  ==========================  ==============================================================================================
+==========  ==========================  ========================================================================================
  kind        items                       reads as
-==========  ==========================  ==============================================================================================
+==========  ==========================  ========================================================================================
  REGISTER    a value and its time (ms)   the value with the latest time; writing removes all values that were seen, so a clock
                                          that is ahead wins over concurrent writes only
  COUNTER     a sum for each actor        their sum; an actor's next sum replaces its last one
  FLAG        nothing                     whether any dot lives; disabling removes those seen
  SET         an element                  the elements of the live dots; removal drops those seen (add wins)
  MAP         any of these, in a field    by field
-==========  ==========================  ==============================================================================================
+==========  ==========================  ========================================================================================
 
 (Optimised OR-sets: Bieniusa and others, arXiv 1210.3368; delta states and the causal counter: Almeida, Shoker, Baquero, arXiv
 1603.01529.)

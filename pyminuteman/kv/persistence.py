@@ -37,7 +37,8 @@ _APPLICATION_ID: Final = 0x4D4D4B56
 _BUSY_SECONDS: Final = 5.0
 _MEMORY: Final = "/dev/shm"  # noqa: S108 - a directory of its own is made there, for this user alone
 _SCHEMA: Final = """
-CREATE TABLE owners (owner BLOB PRIMARY KEY, epoch INTEGER NOT NULL, base INTEGER NOT NULL, version INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE owners (owner BLOB PRIMARY KEY, epoch INTEGER NOT NULL, base INTEGER NOT NULL, version INTEGER NOT NULL) \
+WITHOUT ROWID;
 CREATE TABLE entries (
     owner BLOB NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, value BLOB NOT NULL, PRIMARY KEY (owner, key)
 ) WITHOUT ROWID;
@@ -156,14 +157,15 @@ class StoreDatabase:
             raise StoreDatabaseError(f"{self._path}: another application's database; name another file")
         if version > SCHEMA_VERSION:
             raise StoreDatabaseError(
-                f"{self._path}: written by a later release (schema {version}; this one reads up to {SCHEMA_VERSION}): upgrade, or"
-                " move the file away so that this node fetches the data from the other nodes"
+                f"{self._path}: written by a later release (schema {version}; this one reads up to {SCHEMA_VERSION}): "
+                "upgrade, or move the file away so that this node fetches the data from the other nodes"
             )
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")
         if not tables:
             connection.executescript(
-                f"BEGIN IMMEDIATE; PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {SCHEMA_VERSION};{_SCHEMA}COMMIT;"
+                f"BEGIN IMMEDIATE; PRAGMA application_id = {_APPLICATION_ID}; "
+                f"PRAGMA user_version = {SCHEMA_VERSION};{_SCHEMA}COMMIT;"
             )
 
     def _load_copy(self) -> Stored:

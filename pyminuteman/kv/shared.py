@@ -122,8 +122,8 @@ class SharedTable:
             return None
         if held is None and len(self._held) >= self._keys_max:
             raise TooManyKeys(
-                f"{key} would be one more than {self._keys_max} shared values ({self.tombstones} of them removed ones, which are"
-                f" remembered for {self._tombstone_seconds:g} s)"
+                f"{key} would be one more than {self._keys_max} shared values ({self.tombstones} of them removed ones, "
+                f"which are remembered for {self._tombstone_seconds:g} s)"
             )
         after = before.join(delta)
         packed = pack_state(after)

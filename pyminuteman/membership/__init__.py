@@ -1,6 +1,7 @@
 """Cluster membership with failure detection in under half a second: HyParView, gossiped adjacency, adaptive timeouts.
 
-    async with open_membership(name="web1", bind=Endpoint.parse("10.0.0.1:61420"), contacts=seeds, keyring=keyring) as membership:
+    bind = Endpoint.parse("10.0.0.1:61420")
+    async with open_membership(name="web1", bind=bind, contacts=seeds, keyring=keyring) as membership:
         async with membership.notifications() as notifications:
             async for notification in notifications:
                 match notification:
@@ -70,8 +71,14 @@ else:
         {
             "blocking": "BlockingMembership",
             "config": "MembershipConfig",
-            "effects": "Conflict Delivered Effect EpochTaken LocalStall MemberDown MemberLeft MemberStatus MemberSuspect MemberUnheard MemberUp MemberUpdated Notification Notify PartitionSuspected Received Send ViewChanged",
-            "errors": "HostNotReady InsecureError KeyringError LocalProtocolError MembershipError NoContactAnswered RemoteProtocolError",
+            "effects": (
+                "Conflict Delivered Effect EpochTaken LocalStall MemberDown MemberLeft MemberStatus MemberSuspect "
+                "MemberUnheard MemberUp MemberUpdated Notification Notify PartitionSuspected Received Send ViewChanged"
+            ),
+            "errors": (
+                "HostNotReady InsecureError KeyringError LocalProtocolError MembershipError "
+                "NoContactAnswered RemoteProtocolError"
+            ),
             "security.keyring": "Key Keyring load_key_file save_key_file",
             "members": "Member",
             "messages": "PacketId Peer",

@@ -22,8 +22,8 @@ from pyminuteman.membership.messages import LIST_MAX, Message, Peer
 from pyminuteman.membership.records import MSGPACK_CAPS
 
 PROTOCOL_VERSIONS: Final = (1, 1)
-"""Lowest and highest protocol version that this release speaks. Versions of one major (``version >> 4``) differ only by messages
-and fields that the older of them skip."""
+"""Lowest and highest protocol version that this release speaks. Versions of one major (``version >> 4``) differ only by
+messages and fields that the older of them skip."""
 STREAM_MAX_BYTES: Final = 16 * 1024 * 1024
 
 _DATAGRAM_MAX_BYTES: Final = 9000

@@ -77,7 +77,10 @@ class MembershipConfig:
     one path in three is bad. Six are all its neighbours, and each starts its own confirmation: they drop it together, 50 ms
     earlier, and their updates share datagrams."""
     direct_failure_seconds: float = 2.0
-    """How long a neighbour may answer only indirect probes before its link is dropped. It is not accused: the path is at fault."""
+    """How long a neighbour may answer only indirect probes before its link is dropped.
+
+    It is not accused: the path is at fault.
+    """
     local_health_max: int = 8
     """Highest local-health score (0 to 100): a node that notices its own stalls multiplies its timeouts by one more than the
     score (Lifeguard's local health multiplier, arXiv 1707.00788)."""
@@ -170,7 +173,10 @@ class MembershipConfig:
 
     @classmethod
     def local(cls) -> Self:
-        """Many nodes on one machine, for trying things out: fewer heartbeats than :meth:`lan`, and longer timeouts for busy cores."""
+        """Many nodes on one machine, for trying things out.
+
+        It has fewer heartbeats than :meth:`lan`, and longer timeouts for busy cores.
+        """
         return cls(heartbeat_interval_seconds=0.3, timeout_min_seconds=0.15, down_after_seconds=1.0)
 
     @classmethod

@@ -3,8 +3,9 @@
 The rules, in order:
 
 1. A member is **alive** as soon as it is reachable (except under rule 7). No other refutation is needed.
-2. An unreachable member is **suspect**: immediately if accused, otherwise after a grace period, since links change. If no member
-   has failed meanwhile, the grace is much longer. A death always brings an accusation, so records are probably just late.
+2. An unreachable member is **suspect**: immediately if accused, otherwise after a grace period, since links change. If no
+   member has failed meanwhile, the grace is much longer. A death always brings an accusation, so records are probably just
+   late.
 3. A suspect that stays unreachable for ``down_after_seconds`` more is **down**.
 4. A node suspects no one while it is isolated, or for a grace period afterwards. While it is isolated, unreachable members are
    **unheard**. They may be isolated too, so they become suspect only after all have had time to reconnect.

@@ -84,7 +84,8 @@ async def open_membership(
             block.
         rng: For reproducible tests.
         leave_at_end: False for a node that will be back: it stops without leaving (:attr:`Membership.leave_at_end`).
-        realtime: Whether the thread that watches the neighbours asks for real-time priority; :attr:`Membership.priority` has the answer.
+        realtime: Whether the thread that watches the neighbours asks for real-time priority; :attr:`Membership.priority` has
+            the answer.
 
     Raises:
         ConfigurationError: An argument is invalid.

@@ -1,7 +1,8 @@
 """Real-time priority, where the system grants it.
 
-On a busy machine a thread at normal priority is late by tens of milliseconds now and then; under ``SCHED_FIFO`` by one or two. Only the pulse
-(:mod:`pyminuteman.membership.pulse`) needs it, and :func:`~pyminuteman.membership.open_membership` requests it for that thread.
+On a busy machine a thread at normal priority is late by tens of milliseconds now and then; under ``SCHED_FIFO`` by one or two.
+Only the pulse (:mod:`pyminuteman.membership.pulse`) needs it, and :func:`~pyminuteman.membership.open_membership` requests it
+for that thread.
 """
 
 from __future__ import annotations

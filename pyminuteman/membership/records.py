@@ -218,8 +218,8 @@ def unpack_endpoint(packed: bytes) -> Endpoint:
     """Decode an endpoint received from a peer: a unicast address and a port.
 
     Raises:
-        ValueError: Not an endpoint, or one that nobody can be reached at (port 0, an unspecified, multicast or broadcast address):
-            a peer must not make us send there.
+        ValueError: Not an endpoint, or one that nobody can be reached at (port 0, an unspecified, multicast or broadcast
+            address): a peer must not make us send there.
     """
     endpoint = Endpoint.unpack(packed)
     address = packed[:-2]

@@ -143,7 +143,10 @@ class SetTimer:
 
 @dataclass(frozen=True, slots=True)
 class LinkMade:
-    """A new link. ``interval`` is the peer's heartbeat interval in seconds; a peer that has just ``joined`` needs all records."""
+    """A new link.
+
+    ``interval`` is the peer's heartbeat interval in seconds; a peer that has just ``joined`` needs all records.
+    """
 
     peer: Peer
     boot: bytes

@@ -32,8 +32,8 @@ _RECEIVE_BUFFER_BYTES: Final = 1 << 20
 """SO_RCVBUF, which the kernel may cap. In a cluster of 1,000 a node gets some 60 datagrams a second, and the kernel counts
 about 800 bytes for each, so this outlasts a freeze of ten seconds."""
 _SEND_BUFFER_BYTES: Final = 212_992
-"""SO_SNDBUF: the usual ``net.core.wmem_max``. Linux doubles it (socket(7)), and the pulse lets a program's packets use one half.
-A larger buffer would only lengthen the queue in front of a heartbeat on a slow link."""
+"""SO_SNDBUF: the usual ``net.core.wmem_max``. Linux doubles it (socket(7)), and the pulse lets a program's packets use one
+half. A larger buffer would only lengthen the queue in front of a heartbeat on a slow link."""
 _DATAGRAM_MAX_BYTES: Final = 65536
 """Size of the receive buffer: no datagram is larger, so none is truncated."""
 _PORT_TRIES: Final = 32

@@ -265,8 +265,8 @@ class Membership:
     def change_keys(self, keys: Sequence[Key], *, revoked: Iterable[bytes] = ()) -> tuple[bytes, ...]:
         """Replace the keys, primary first, and publish their ids. Call it when the key file changes.
 
-        A key that is not among ``keys`` is retained while a live member seals with it, unless its id is in ``revoked``. Revoke a
-        key that was stolen: its thief is a live member.
+        A key that is not among ``keys`` is retained while a live member seals with it, unless its id is in ``revoked``. Revoke
+        a key that was stolen: its thief is a live member.
 
         Returns:
             Ids of the keys retained because live members still seal with them: call again once they have stopped.

@@ -20,7 +20,10 @@ from pyminuteman.node.floating_addresses import FloatingAddresses
 
 @asynccontextmanager
 async def keep_lans(host: HostSettings, journal: Journal | None, events: EventLog) -> AsyncIterator[LanKeeper | None]:
-    """Keep the leases of the last run, and watch the LANs, for the duration of the block. Without floating addresses, do nothing."""
+    """Keep the leases of the last run, and watch the LANs, for the duration of the block.
+
+    Without floating addresses, do nothing.
+    """
     if journal is None or not host.floating:
         yield None
         return
@@ -53,7 +56,10 @@ def connect_floating(keeper: LanKeeper | None, status: StatusReader, setup: Host
 
 @asynccontextmanager
 async def float_addresses(floating: FloatingAddresses, lets_go: Callable[[], bool]) -> AsyncIterator[None]:
-    """Run the part during the block. If ``lets_go()`` at its end, hand the addresses over; otherwise the next run keeps them."""
+    """Run the part during the block.
+
+    If ``lets_go()`` at its end, hand the addresses over; otherwise the next run keeps them.
+    """
     async with open_background() as nursery:
         nursery.start_soon(floating.run)
         try:

@@ -45,8 +45,8 @@ def namespaces(config: Configuration, emit: Emit, prober: Prober) -> Namespaces 
 def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, spec: NamespaceSpec) -> ManagedNamespace:
     """Build the reconciler and set-up of a namespace.
 
-    Its packet filter gets only the MSS clamp and the second chance: connections come from the namespace's own address, and it routes
-    for nobody. Set-up changes are not journalled, since they vanish with the namespace.
+    Its packet filter gets only the MSS clamp and the second chance: connections come from the namespace's own address, and it
+    routes for nobody. Set-up changes are not journalled, since they vanish with the namespace.
     """
     host = config.host
     own = host_settings(config)

@@ -68,8 +68,8 @@ class Node:
     block they raise :class:`NotNow`.
 
     Attributes:
-        leave_at_end: Whether the node leaves the cluster for good at the end of the block, which removes its VIPs from the other
-            hosts. If False, it announces a restart, and its VIPs stay. It may be changed until then.
+        leave_at_end: Whether the node leaves the cluster for good at the end of the block, which removes its VIPs from the
+            other hosts. If False, it announces a restart, and its VIPs stay. It may be changed until then.
     """
 
     def __init__(self, parts: Parts, closed: trio.Event) -> None:
@@ -88,8 +88,8 @@ class Node:
     async def set_vips(self, vips: Iterable[VIP], *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
         """Replace this node's VIPs, and wait until they work on this host. The other hosts follow within moments.
 
-        When several nodes set one VIP, it has the backends of them all. Until the first call, the VIPs of the program's previous
-        run stay as they are. This does not wait for health checks: see :meth:`wait_ready`.
+        When several nodes set one VIP, it has the backends of them all. Until the first call, the VIPs of the program's
+        previous run stay as they are. This does not wait for health checks: see :meth:`wait_ready`.
 
         Returns:
             None, unless ``ipvs.max_loss_percent`` is set or a registry has lost most of its backends. Then it may be a removal
@@ -110,7 +110,7 @@ class Node:
         return await self._wait({PROGRAM}, timeout_seconds)
 
     async def wait_balanced(self, *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
-        """Wait until every source has been read and its VIPs work on this host, with those of the cluster as far as they are known.
+        """Wait until every source has been read and its VIPs work on this host, with those of the cluster that are known.
 
         The result and the errors are those of :meth:`set_vips`. A source that cannot be read is a problem, too.
         """
@@ -188,8 +188,8 @@ class Node:
     async def drain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
         """Take a node, or a backend, out of service on all hosts. Its open connections continue.
 
-        The floating addresses of a drained node move to another node, if one can take them. That does cut the open connections of
-        outside clients.
+        The floating addresses of a drained node move to another node, if one can take them. That does cut the open connections
+        of outside clients.
 
         Args:
             node: Name, label or id.

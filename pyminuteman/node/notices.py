@@ -78,5 +78,8 @@ class Notices:
                 )
                 yield "address", text
         elif node.advertise is None and not is_own(me.endpoint.address):  # an advertised address may be that of a NAT
-            text = f"this host no longer has {me.endpoint.address}, and has no route to the contacts. The node joins when it has one"
+            text = (
+                f"this host no longer has {me.endpoint.address}, and has no route to the contacts. "
+                "The node joins when it has one"
+            )
             yield "address", text

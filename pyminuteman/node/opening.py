@@ -79,18 +79,20 @@ async def open_node(
     """Run a node for the duration of the block: it sets the host up, and balances the VIPs of its cluster there.
 
     Use ``async with`` under asyncio or trio, or ``with`` for a :class:`BlockingNode`. Without ``token``, ``contacts``,
-    ``key_file`` and ``bind`` the node is a single host. It needs root, or ``CAP_NET_ADMIN`` and a state directory that it may write.
+    ``key_file`` and ``bind`` the node is a single host. It needs root, or ``CAP_NET_ADMIN`` and a state directory that it may
+    write.
 
     However the block ends, the node says goodbye to its cluster, and the block's exception is passed on unchanged. The kernel
     keeps balancing, so a restart of the program disturbs no connection.
 
     Args:
         contacts: Members to join through, by address or DNS name. This host may be among them.
-        key_file: The cluster's keys, as ``minuteman keys generate`` or :func:`~pyminuteman.membership.save_key_file` writes them.
+        key_file: The cluster's keys, as ``minuteman keys generate`` or :func:`~pyminuteman.membership.save_key_file` writes
+            them.
         name: A label for people, unique in the cluster. The default is the host's name.
         bind: Where to listen for other nodes. The default is port 61420 of every address.
-        state_directory: Where the node keeps its identity, its VIPs, and which of the kernel's services are its own. The default
-            is ``/var/lib/pyminuteman``, or ``/run/pyminuteman`` for a single host.
+        state_directory: Where the node keeps its identity, its VIPs, and which of the kernel's services are its own. The
+            default is ``/var/lib/pyminuteman``, or ``/run/pyminuteman`` for a single host.
         networks: Where VIPs may be, besides 198.18.0.0/15 and 11.0.0.0/8. Use the same on all nodes.
         sources: Further sources of VIPs by name: a :class:`~pyminuteman.sources.base.Source`, a place such as
             ``"docker:"``, or the path of files. They run on the node's trio loop.
@@ -100,8 +102,8 @@ async def open_node(
             state directory is a temporary one, and nothing is sent to backends unless the kernel asks for it or
             ``settings`` names a check.
         leave_at_end: The first value of :attr:`Node.leave_at_end`.
-        token: What ``minuteman token`` prints. It gives the cluster's shared settings, and the default of ``contacts``. Its keys
-            are written to ``key_file``, by default ``cluster.key`` in the state directory, unless that file exists.
+        token: What ``minuteman token`` prints. It gives the cluster's shared settings, and the default of ``contacts``. Its
+            keys are written to ``key_file``, by default ``cluster.key`` in the state directory, unless that file exists.
         api: Whether to serve the daemon's API, metrics and web page, as ``settings["api"]`` says. By default that is on the
             socket which ``minuteman status`` asks. It needs the extra ``daemon``.
 

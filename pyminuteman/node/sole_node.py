@@ -1,7 +1,7 @@
-"""Makes sure that only one node, of a daemon or of a program, runs in a network namespace: two would remove each other's addresses.
+"""Makes sure that only one node, of a daemon or of a program, runs in a network namespace.
 
-The lock is an abstract unix socket, which like IPVS belongs to one namespace, and is released when its process exits. Anyone
-can bind the name, so a holder that could not program IPVS is ignored.
+Two would remove each other's addresses. The lock is an abstract unix socket, which like IPVS belongs to one namespace, and is
+released when its process exits. Anyone can bind the name, so a holder that could not program IPVS is ignored.
 """
 
 from __future__ import annotations

@@ -35,7 +35,10 @@ _SHARED: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """What a new node needs to know. ``settings`` are by dotted key, and ``has_docker`` tells whether containers are a source."""
+    """What a new node needs to know.
+
+    ``settings`` are by dotted key, and ``has_docker`` tells whether containers are a source.
+    """
 
     keys: tuple[Key, ...]
     contacts: tuple[str, ...]

@@ -26,7 +26,10 @@ class Backoff:
 
     def __post_init__(self) -> None:
         if not (0 < self.first_seconds <= self.most_seconds and math.isfinite(self.most_seconds)):
-            msg = f"back-off from {self.first_seconds} to {self.most_seconds} seconds: both must be above 0, and the first must not exceed the second"
+            msg = (
+                f"back-off from {self.first_seconds} to {self.most_seconds} seconds: "
+                "both must be above 0, and the first must not exceed the second"
+            )
             raise ValueError(msg)
 
     def wait_seconds(self, failures: int, random: Random) -> float:

@@ -57,7 +57,8 @@ class SourceState:
         unknown: VIPs with an invalid description and no last good one; nodes that serve them carry on. Contains None if the VIP
             cannot be identified: then no VIP that may belong to this source is removed.
         own_ports: This host's published ports as VIPs, while the container engine may not forward them. Local kernel only.
-        rivals: Other principals' descriptions of VIPs in ``vips``, best first. A node uses one if its policy refuses the winner.
+        rivals: Other principals' descriptions of VIPs in ``vips``, best first. A node uses one if its policy refuses the
+            winner.
     """
 
     vips: tuple[VIP, ...] = ()
@@ -91,7 +92,10 @@ class SourceState:
                 vips.append(vip)
             else:
                 all_unknown.add(None)  # one of the two may be meant for another VIP
-                reason = f"{vip.key} is also defined in {owner}, which takes precedence; no VIP is removed until the duplicate is gone"
+                reason = (
+                    f"{vip.key} is also defined in {owner}, which takes precedence; "
+                    "no VIP is removed until the duplicate is gone"
+                )
                 all_problems.append(SourceProblem(place, reason))
         return cls.of(vips, all_problems, all_unknown)
 

@@ -194,7 +194,10 @@ class DirectoryWatch:
         self._inside, self._watched = -1, None
 
     async def wait(self, seconds: float, *, quiet_seconds: float = 0.1, most_seconds: float = 1.0) -> Changes:
-        """Wait up to ``seconds`` for an event, then collect more until ``quiet_seconds`` of silence, or for ``most_seconds``."""
+        """Wait up to ``seconds`` for an event, then collect more.
+
+        Collecting ends after ``quiet_seconds`` of silence, or after ``most_seconds``.
+        """
         changes = Changes(everything=False, names=set(), whole=set())
         inotify = self._inotify
         if inotify is None:

@@ -48,7 +48,10 @@ def identity(value: object) -> str:
 
 
 def labels(value: object) -> tuple[tuple[str, str], ...]:
-    """Keys and values of labels: ``[{"key": ..., "value": ...}]``, the same within ``{"labels": ...}``, or ``{"KEY": "value"}``."""
+    """Keys and values of labels.
+
+    They are given as ``[{"key": ..., "value": ...}]``, the same within ``{"labels": ...}``, or ``{"KEY": "value"}``.
+    """
     if isinstance(value, dict) and not isinstance(value.get("labels"), list):
         return tuple((key, entry) for key, entry in value.items() if isinstance(entry, str))
     entries = rows(table(value).get("labels") if isinstance(value, dict) else value)

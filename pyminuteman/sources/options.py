@@ -33,7 +33,10 @@ SourceFactory = Callable[["SourceSpec"], "Source"]
 
 _SECONDS_MAX: Final = 86400.0
 _CUT_PASSWORD: Final = re.compile(r"://[^/?#@,:\[]*:(?!\d*(?:[/?#,]|$))[^/?#@]*[/?#].*@")
-"""A password with a character that ends a URL's authority (RFC 3986, section 3.2). Its rest would be taken for a path or option."""
+"""A password with a character that ends a URL's authority (RFC 3986, section 3.2).
+
+Its rest would be taken for a path or option.
+"""
 
 
 def masked(text: str) -> str:
@@ -115,7 +118,10 @@ class SourceSpec:
         return Path(value) if value else None
 
     def http(self, *, token_scheme: str = "Bearer") -> HttpOptions:  # noqa: S107 - no secret
-        """The common HTTP options: ``ca``, ``cert``, ``key``, ``insecure``, ``token-file``, ``token-scheme``, ``timeout``, ``socket``."""
+        """The common HTTP options.
+
+        They are ``ca``, ``cert``, ``key``, ``insecure``, ``token-file``, ``token-scheme``, ``timeout``, ``socket``.
+        """
         from pyminuteman.http_client import HttpOptions  # noqa: PLC0415 - needs httpx2
 
         return HttpOptions(

@@ -128,13 +128,17 @@ class ClusterNamespaces:
             yield
 
     def command_inside(self, node: int, command: Sequence[str]) -> list[str]:
-        """A command line that runs `command` in a node's namespace, under the same process id, for launchers other than `start`."""
+        """A command line that runs `command` in a node's namespace, under the same process id.
+
+        It is for launchers other than `start`.
+        """
         return ["ip", "netns", "exec", self.namespace(node), *command]
 
     def start(self, node: int, command: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
-        """Start a process in a node's namespace; `options` are those of `subprocess.Popen`. It is killed on `close`, at the latest.
+        """Start a process in a node's namespace; `options` are those of `subprocess.Popen`.
 
-        Its /sys still shows the interfaces of the caller's namespace; /proc/net and all system calls show the node's.
+        It is killed on `close`, at the latest. Its /sys still shows the interfaces of the caller's namespace; /proc/net and all
+        system calls show the node's.
         """
         with self.inside(node):
             process = subprocess.Popen(command, **options)  # noqa: S603 - the caller's command

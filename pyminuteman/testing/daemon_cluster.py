@@ -1,7 +1,7 @@
 r"""A cluster of real daemons, each with its own network namespace and IPVS table, forked from one preloaded process.
 
-For tests, demos and benchmarks on a kernel that has IPVS. Every node has its directory: `config.toml`, `vips.toml` (a file source,
-which lists this node's tasks), `api.sock`, `log`, and the daemon's state.
+For tests, demos and benchmarks on a kernel that has IPVS. Every node has its directory: `config.toml`, `vips.toml` (a file
+source, which lists this node's tasks), `api.sock`, `log`, and the daemon's state.
 
     with DaemonCluster(5, directory) as cluster:
         cluster.say(0, '[[vip]]\nlisten = "tcp://11.0.0.1:80"\n...')
@@ -51,8 +51,8 @@ class DaemonCluster:
     Args:
         size: Number of nodes.
         directory: An existing directory for the nodes' files.
-        settings: Values for every node by `section.key`, as `minuteman run --set` takes them. All else has its default, except that
-            daemons have no real-time priority and no key.
+        settings: Values for every node by `section.key`, as `minuteman run --set` takes them. All else has its default, except
+            that daemons have no real-time priority and no key.
         ipv6: Whether nodes have IPv6 addresses.
         starter: Python's arguments for the process that starts the daemons.
 

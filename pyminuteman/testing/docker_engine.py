@@ -30,7 +30,8 @@ _LOG_TAIL_CHARS: Final = 2000
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _APPLETS: Final = ("sh", "hostname", "httpd", "kill", "mkdir", "sleep", "test", "wget")
 _SETTINGS: Final = (
-    "--storage-driver vfs --bridge docker0 --live-restore "  # containers outlive the engine, so that one can be seen without the other
+    # Containers outlive the engine, so that one can be seen without the other.
+    "--storage-driver vfs --bridge docker0 --live-restore "
     "--default-ulimit nofile=1024:1024"  # raising the limit is not permitted everywhere
 )
 

@@ -162,7 +162,10 @@ class EtcdMember:
 
 
 class EtcdCluster:
-    """An etcd cluster, healthy on entering the context. Kill a sole member for an outage, or two of three to lose the leader."""
+    """An etcd cluster, healthy on entering the context.
+
+    Kill a sole member for an outage, or two of three to lose the leader.
+    """
 
     def __init__(self, directory: Path, size: int = 1, *, tls: EtcdTLS | None = None, extra: tuple[str, ...] = ()) -> None:
         """``directory`` must exist; ``extra`` are command-line options for etcd."""

@@ -48,7 +48,8 @@ class MemoryNetwork:
     Args:
         seed: The seed for losses and delays.
         loss: Share of the datagrams that vanish (0 to 1).
-        delay_seconds: Minimum and maximum time a datagram or the opening of a stream takes. With a span, datagrams overtake each other.
+        delay_seconds: Minimum and maximum time a datagram or the opening of a stream takes. With a span, datagrams overtake
+            each other.
         mtu_bytes: Larger datagrams are refused.
     """
 

@@ -140,7 +140,10 @@ def _command(value: object, place: Place) -> object:
 
 
 def plain_check(check: HealthCheck, *, secrets: bool = True) -> str | dict[str, Any]:
-    """The inverse of :func:`read_check`. Without ``secrets``, queries, header values, arguments and what is sent become asterisks."""
+    """The inverse of :func:`read_check`.
+
+    Without ``secrets``, queries, header values, arguments and what is sent become asterisks.
+    """
     plain: dict[str, Any] = {"kind": check.kind}
     for key, value in check.given():
         if not secrets and key == "command":

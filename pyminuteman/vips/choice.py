@@ -5,8 +5,9 @@ This is the only place that weighs a VIP's backends against each other. It knows
 *Proof* is a refusal, a failed health check, ten seconds of silence, or an operator's order. It takes a backend out, whatever
 becomes of the others.
 
-*Doubt* is a probe without an answer, a suspicion by gossip, or the waiting time after a flap. It only steers connections towards
-backends that look better. So it never closes a VIP, never switches to backups, and never takes out the last usable backend.
+*Doubt* is a probe without an answer, a suspicion by gossip, or the waiting time after a flap. It only steers connections
+towards backends that look better. So it never closes a VIP, never switches to backups, and never takes out the last usable
+backend.
 """
 
 from __future__ import annotations

@@ -33,7 +33,10 @@ class Claim:
     check_kind: str | None = None
     """The kind of the VIP's own check. None if it has no check of its own."""
     check_text: str = ""
-    """That check without its secrets, as JSON. Other nodes only show and compare it. Empty if an older node gave only the kind."""
+    """That check without its secrets, as JSON.
+
+    Other nodes only show and compare it. Empty if an older node gave only the kind.
+    """
 
     def __post_init__(self) -> None:
         if self.vip.settings.check is not None:

@@ -1,6 +1,7 @@
 """The desired table: computes this host's IPVS services from claims, addresses and reachability. Pure.
 
-1. The result depends on the current inputs, not on their order of arrival. Only :attr:`DesiredState.dismissed` and slow starts have a memory.
+1. The result depends on the current inputs, not on their order of arrival. Only :attr:`DesiredState.dismissed` and slow starts
+   have a memory.
 2. :meth:`DesiredTable.refresh` resolves only VIPs affected by a change. The others keep their tuple objects, which
    :meth:`pyminuteman.ipvs.IPVSTable.converge` recognises as already packed.
 3. No claim makes it raise: anything that the kernel cannot hold is left out, with a reason.
@@ -157,7 +158,10 @@ class DesiredTable:
         self._by_backend: dict[BackendKey, set[VIPKey]] = {}
         self._backends: dict[VIPKey, dict[BackendKey, Backend]] = {}
         self._claimants: dict[VIPKey, dict[BackendKey, frozenset[str]]] = {}
-        """Both are made on demand, and kept until the VIP's claims change. A search would be repeated for each failing backend."""
+        """Both are made on demand, and kept until the VIP's claims change.
+
+        A search would be repeated for each failing backend.
+        """
         self._by_name: dict[VIPName, set[VIPKey]] = {}
         self._reach: dict[str, Reach] = {}
         self._dns_names: dict[VIPName, str] = {}

@@ -39,7 +39,10 @@ _PORT_TRIES: Final = 32
 _IP_PKTINFO: Final = 8  # the socket module has it only from Python 3.12
 _ANCILLARY_BYTES: Final = 64
 _FORWARDING_MAX: Final = 256
-"""Datagrams that wait for the host's resolvers, with a descriptor each, or for the first names. One without a place gets SERVFAIL."""
+"""Datagrams that wait for the host's resolvers, with a descriptor each, or for the first names.
+
+One without a place gets SERVFAIL.
+"""
 _RECURSION_AVAILABLE: Final = 0x80
 _ERROR_PAUSE_SECONDS: Final = 0.05
 """Pause after a receive error, so that a persistent one does not spin."""

@@ -37,7 +37,10 @@ _LIST_MAX: Final = 64
 
 
 class InvalidHealthCheck(MinutemanError, ValueError):
-    """A field of a :class:`HealthCheck` is invalid. ``key`` is its name, and ``reason`` continues a sentence that begins with it."""
+    """A field of a :class:`HealthCheck` is invalid.
+
+    ``key`` is its name, and ``reason`` continues a sentence that begins with it.
+    """
 
     def __init__(self, key: str, reason: str) -> None:
         super().__init__(key, reason)

@@ -27,7 +27,10 @@ _TEXT_MAX_BYTES: Final = 255
 DRAIN_MAX_SECONDS: Final = 86400
 SLOW_START_MAX_SECONDS: Final = 3600
 _SPREADING: Final = ("wlc", "wrr", "lc", "rr", "sed", "nq", "twos")
-"""The schedulers that ``slow_start`` may replace with ``wrr``. The others tie clients to backends, or fill one after another."""
+"""The schedulers that ``slow_start`` may replace with ``wrr``.
+
+The others tie clients to backends, or fill one after another.
+"""
 
 
 class InvalidVIPError(MinutemanError, ValueError):

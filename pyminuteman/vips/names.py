@@ -32,7 +32,9 @@ def dns_label(text: str) -> str:
 
 
 def dns_name(name: VIPName) -> str:
-    """The DNS name of a VIP without its zone: ``/foo`` of ``marathon`` is ``foo.marathon``, ``/api.web`` is ``api.web.marathon``.
+    """The DNS name of a VIP without its zone.
+
+    ``/foo`` of ``marathon`` is ``foo.marathon``, and ``/api.web`` is ``api.web.marathon``.
 
     Raises:
         InvalidVIPError: Nothing of the label or of the framework is left.

@@ -72,7 +72,10 @@ class SortedMap(Mapping[K, V]):
 
 
 def differing(before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V], dict[K, V]]:
-    """The items of each mapping whose value is not the same object in the other, in order. Plain mappings are compared in full."""
+    """The items of each mapping whose value is not the same object in the other, in order.
+
+    Plain mappings are compared in full.
+    """
     pages = [mapping.pages if isinstance(mapping, SortedMap) else [mapping] for mapping in (before, after)]
     shared = {id(page) for page in pages[0]} & {id(page) for page in pages[1]}
     old, new = (_merge(page for page in side if id(page) not in shared) for side in pages)

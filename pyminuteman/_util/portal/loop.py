@@ -24,8 +24,8 @@ _log = logging.getLogger("pyminuteman")
 async def kept_open(part: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
     """Enter a part so that it closes in good order however the block ends.
 
-    Its tasks outlive a cancelled block, because they are needed to say goodbye. Only a cancellation that begins after the end of
-    the block cuts that short.
+    Its tasks outlive a cancelled block, because they are needed to say goodbye. Only a cancellation that begins after the end
+    of the block cuts that short.
     """
     scope, closing, closed = trio.CancelScope(), trio.Event(), trio.Event()
 

@@ -1,4 +1,4 @@
-"""Stand-ins for objects that live in a :class:`~pyminuteman._util.portal.loop.LoopThread`, with the same attributes and methods.
+"""Stand-ins for objects that live in a :class:`~pyminuteman._util.portal.loop.LoopThread`, with their attributes and methods.
 
 Every access runs in the loop's thread. An async method gives a coroutine of asyncio, or blocks. A method that returns an
 async iterator gives a :class:`Stream`.

@@ -1,7 +1,7 @@
 """The one list of a node's problems, which feeds the API, the command line, the page and the alerts. Pure.
 
-A problem is something that the user has asked for and that does not work. Its text names what is affected, the cause, and the key
-or command that fixes it. Drains and weights of 0 are wanted, and are no problems.
+A problem is something that the user has asked for and that does not work. Its text names what is affected, the cause, and the
+key or command that fixes it. Drains and weights of 0 are wanted, and are no problems.
 """
 
 from __future__ import annotations

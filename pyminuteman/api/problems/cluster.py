@@ -19,7 +19,10 @@ _UNITS: Final = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 
 
 def troubled_members(observation: Observation) -> list[Member]:
-    """The members that are neither alive nor have left, worst first. Isolation is reported once, not for each unheard member."""
+    """The members that are neither alive nor have left, worst first.
+
+    Isolation is reported once, not for each unheard member.
+    """
     troubled = [
         member
         for member in observation.members.values()
@@ -34,8 +37,9 @@ def of_this_member(observation: Observation) -> Found:
         yield "isolated", f"this node cannot reach any other node: {observation.isolation}"
     for clone in observation.clones[:LISTED_MAX]:
         text = (
-            f"two hosts, {' and '.join(clone.endpoints)}, have the identity of {clone.name} and push each other out of the cluster. "
-            "One is a copy of the other. On the copy, stop the daemon, empty node.state_directory, and give it a name of its own"
+            f"two hosts, {' and '.join(clone.endpoints)}, have the identity of {clone.name} "
+            "and push each other out of the cluster. One is a copy of the other. "
+            "On the copy, stop the daemon, empty node.state_directory, and give it a name of its own"
         )
         yield "clone", text
     yield from _clocks(observation)
@@ -50,7 +54,8 @@ def _clocks(observation: Observation) -> Found:
     text = (
         f"this host's clock is {abs(skew) / size:.0f} {unit} {'behind' if skew > 0 else 'ahead of'} that of {names(node)}"
         + (f", and also differs from {abbreviate(others)}" if others else "")
-        + ". A new drain or weight may be overridden by an older one. On the host whose clock is wrong, type: timedatectl set-ntp true"
+        + ". A new drain or weight may be overridden by an older one. "
+        "On the host whose clock is wrong, type: timedatectl set-ntp true"
     )
     yield "clock", text
 

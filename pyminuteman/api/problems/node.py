@@ -44,8 +44,9 @@ def of_kernels(observation: Observation) -> Found:
             yield "sync_failed", f"{where}{kernel.error}"
         if kernel.foreign:
             text = (
-                f"{where}the kernel has {abbreviate(list(map(str, kernel.foreign)))} from another program, or from before the state "
-                'directory was lost, so this node leaves that alone. Stop the other program, and set ipvs.adopt = "desired"'
+                f"{where}the kernel has {abbreviate(list(map(str, kernel.foreign)))} from another program, "
+                "or from before the state directory was lost, so this node leaves that alone. "
+                'Stop the other program, and set ipvs.adopt = "desired"'
             )
             yield "foreign", text
     yield from rest("sync_failed", len(troubled), "network namespaces fail, or hold changes back")
@@ -67,5 +68,8 @@ def of_parts(observation: Observation) -> Found:
     yield from observation.notices
     faults = observation.membership_metrics.get("internal_faults_total", 0)
     if faults := int(faults + observation.store_metrics.get("store_internal_faults_total", 0)):
-        text = f"{counted(faults, 'message')} caused an internal error. The log has the cause; report it with 'minuteman dump', and restart"
+        text = (
+            f"{counted(faults, 'message')} caused an internal error. "
+            "The log has the cause; report it with 'minuteman dump', and restart"
+        )
         yield "internal", text

@@ -78,7 +78,10 @@ def of_claims(observation: Observation) -> Found:
         yield "refused", explain_refusal(first) + more
     yield from rest("refused", len(alike), "kinds of claims are refused; see 'minuteman backends'")
     if unmanaged := observation.unmanaged:
-        text = f"the policy allows {abbreviate(unmanaged)}, but this host does not serve that. Add its network to ipvs.managed, {_OR_FLOAT}"
+        text = (
+            f"the policy allows {abbreviate(unmanaged)}, but this host does not serve that. "
+            f"Add its network to ipvs.managed, {_OR_FLOAT}"
+        )
         yield "unmanaged", text
     if conflicts := observation.desired.conflicts:
         more = f", and there are {len(conflicts) - 1:,} more conflicts" if len(conflicts) > 1 else ""
@@ -118,7 +121,10 @@ def _late_checks(observation: Observation) -> Found:
             "Too many checks run at once. Raise health.concurrency and the limit of open files, or shorten the checks' timeouts"
         )
     else:
-        cause = "This node lacks processor time. Give it more, or raise health.interval_seconds and the intervals of the VIPs' checks"
+        cause = (
+            "This node lacks processor time. "
+            "Give it more, or raise health.interval_seconds and the intervals of the VIPs' checks"
+        )
     yield "check", f"the health checks of {counted(late, 'backend')} run late, so failures are noticed late. {cause}"
 
 
@@ -151,8 +157,8 @@ def _ejections(observation: Observation) -> Found:
         return
     if ejected := sorted({one.backend for one in observation.desired.exclusions if one.reason is Reason.EJECTED}):
         text = (
-            f"this host cannot connect to {abbreviate(ejected)}, although no health check fails. Check the server, and the firewalls "
-            "and routes on the way; 'minuteman backends --out' shows the errors"
+            f"this host cannot connect to {abbreviate(ejected)}, although no health check fails. "
+            "Check the server, and the firewalls and routes on the way; 'minuteman backends --out' shows the errors"
         )
         yield "ejected", text
 
@@ -165,8 +171,9 @@ def _orphans(observation: Observation) -> Found:
     names = observation.names()
     for node, vips in sorted(by_node.items()):
         text = (
-            f"{names(node)} is down, and no other node lists its backends for {abbreviate(sorted(vips))}. They stay in use for as long "
-            f"as they answer. List them on another node, or remove them with: minuteman members forget {shlex.quote(names(node))}"
+            f"{names(node)} is down, and no other node lists its backends for {abbreviate(sorted(vips))}. "
+            "They stay in use for as long as they answer. List them on another node, or remove them with: "
+            f"minuteman members forget {shlex.quote(names(node))}"
         )
         yield "orphaned", text
 
@@ -186,7 +193,7 @@ def _publishing(observation: Observation) -> Found:
         yield "untold", f"{text}. See store.limits"
     if faults.unshared_results:
         text = (
-            f"the store has no room for {counted(faults.unshared_results, 'result')} of this node's health checks, so other nodes "
-            "may use the wrong backends. Raise store.limits.own_keys_max and entries_max on all nodes"
+            f"the store has no room for {counted(faults.unshared_results, 'result')} of this node's health checks, "
+            "so other nodes may use the wrong backends. Raise store.limits.own_keys_max and entries_max on all nodes"
         )
         yield "check", text

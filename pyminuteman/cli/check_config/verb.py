@@ -39,6 +39,7 @@ def check_config_command(path: Path, overrides: dict[str, str], form: str) -> in
     sources = ", ".join(source.name for source in config.sources) or "none"
     verdict = f"valid, with {counted(len(remarks), 'warning')}" if remarks else "all is well"
     out(
-        f"{clean(str(path))}: {verdict} (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; sources: {sources})"
+        f"{clean(str(path))}: {verdict} (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; "
+        f"sources: {sources})"
     )
     return exit_codes.OK

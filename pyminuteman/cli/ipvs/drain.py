@@ -112,7 +112,10 @@ def drain_command(
         target = _find(table, service, real)
         steps: list[Operation] = target.quiesced() if weight is None else [target.weighted(weight)]
         if not steps and keep:
-            msg = f"{target} was left as it is: dh refuses the clients of a destination of weight 0; sh and mh send them elsewhere"
+            msg = (
+                f"{target} was left as it is: dh refuses the clients of a destination of weight 0; "
+                "sh and mh send them elsewhere"
+            )
             raise Stopped(msg)
         is_removed_at_once = not steps
         if dry_run:

@@ -1,7 +1,8 @@
 """The tables of ``minuteman ipvs list``, in ipvsadm's format. Pure.
 
-The output matches ipvsadm 1.31 byte for byte, except that rows are in numeric order (ipvsadm compares wrapped differences and puts
-192.168.0.1 before 10.0.0.1), firewall marks above 2**31 - 1 are not negative, and the third scheduler flag of sh and mh is shown.
+The output matches ipvsadm 1.31 byte for byte, except that rows are in numeric order (ipvsadm compares wrapped differences and
+puts 192.168.0.1 before 10.0.0.1), firewall marks above 2**31 - 1 are not negative, and the third scheduler flag of sh and mh is
+shown.
 """
 
 from __future__ import annotations

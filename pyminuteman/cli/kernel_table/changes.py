@@ -106,7 +106,10 @@ def show_plan(plan: Plan, form: str, *, everything: bool) -> None:
 
 
 def preview_plan(plan: Plan, form: str, *, dry_run: bool) -> None:
-    """Show a plan and its summary before it is applied. In JSON the report follows instead, so that the output is one document."""
+    """Show a plan and its summary before it is applied.
+
+    In JSON the report follows instead, so that the output is one document.
+    """
     if form != "json" or dry_run:
         show_plan(plan, form, everything=False)
     err(plan.summary())

@@ -1,10 +1,10 @@
 """``minuteman keys rotate``: changes the key of the whole cluster, by running commands on its nodes.
 
-1. Three steps, each finished on all nodes before the next: add the new key, encrypt with it, remove the others. So any two nodes can
-   read each other throughout.
+1. Three steps, each finished on all nodes before the next: add the new key, encrypt with it, remove the others. So any two
+   nodes can read each other throughout.
 2. Progress is judged by the keys that nodes gossip, not by exit codes, so a rotation can be repeated or resumed.
-3. The key travels on the standard input of the operator's remote command, never through the cluster, where anyone with the old key
-   and a recording could read it.
+3. The key travels on the standard input of the operator's remote command, never through the cluster, where anyone with the old
+   key and a recording could read it.
 """
 
 from __future__ import annotations

@@ -78,7 +78,8 @@ class LineWriter:
             while rest:
                 if self._waits:
                     await trio.lowlevel.wait_writable(self._descriptor)
-                # A writable pipe takes PIPE_BUF bytes without blocking. O_NONBLOCK would affect others who share the descriptor.
+                # A writable pipe takes PIPE_BUF bytes without blocking.
+                # O_NONBLOCK would affect others who share the descriptor.
                 rest = rest[os.write(self._descriptor, rest[: select.PIPE_BUF]) :]
 
     async def wait_reader_closed(self) -> None:
@@ -215,7 +216,8 @@ class NodeProgram:
             if not self.as_json:
                 keys = "no keys" if not me.keys else f"keys {', '.join(key.hex() for key in me.keys)}"
                 err(
-                    f"minuteman: {me.name} ({me.id}) in cluster {self.cluster}, epoch {me.epoch}, {keys}; reached at {me.endpoint}"
+                    f"minuteman: {me.name} ({me.id}) in cluster {self.cluster}, epoch {me.epoch}, {keys}; "
+                    f"reached at {me.endpoint}"
                 )
             await writer.write(self._line("up", me, {}))
             async with trio.open_nursery() as nursery:

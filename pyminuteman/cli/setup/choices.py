@@ -35,9 +35,9 @@ def reachable(addresses: Iterable[HostAddress]) -> list[HostAddress]:
 def choose_address(candidates: Sequence[HostAddress], outward: Collection[str]) -> HostAddress:
     """The address on the private network.
 
-    A VPN comes after the other private networks, because the host's neighbours may not be in it. Among the rest, one without the
-    default route wins: a cloud's or a hypervisor's NAT network is private too, but a second network is there for hosts to talk to
-    each other. ``outward`` has the source addresses of the default routes.
+    A VPN comes after the other private networks, because the host's neighbours may not be in it. Among the rest, one without
+    the default route wins: a cloud's or a hypervisor's NAT network is private too, but a second network is there for hosts to
+    talk to each other. ``outward`` has the source addresses of the default routes.
     """
     return min(
         candidates,
@@ -58,8 +58,9 @@ def is_public(address: str) -> bool:
 def is_hosts_own(address: str, present: Sequence[DeviceAddress]) -> bool:
     """Whether the host has an address as its own, and not as one that a program such as keepalived moves between hosts.
 
-    Such a program adds its address beside the host's own: without a subnet, or as a secondary IPv4 address. ``present`` is in the
-    kernel's order, which has primary IPv4 addresses first. IPv6 has no such order, so any address with a subnet counts as own.
+    Such a program adds its address beside the host's own: without a subnet, or as a secondary IPv4 address. ``present`` is in
+    the kernel's order, which has primary IPv4 addresses first. IPv6 has no such order, so any address with a subnet counts as
+    own.
     """
     found = next((one for one in present if one.address == address and not one.is_lease), None)
     if found is None:

@@ -60,7 +60,10 @@ def prepare(config: Configuration) -> Iterator[str]:
 def left_to_do(config: Configuration, path: Path) -> Iterator[str]:
     """What :func:`prepare` would have changed, for a configuration whose author looks after the host."""
     for reason in dict.fromkeys(filter(None, map(why_not_forwarding, config.host.floating))):
-        yield f"Forwarding is left alone, because this command did not write {path}. To hold a floating address, it must be on: {reason}"
+        yield (
+            f"Forwarding is left alone, because this command did not write {path}. "
+            f"To hold a floating address, it must be on: {reason}"
+        )
 
 
 def _forward(family: str, name: str, state_directory: Path) -> Iterator[str]:
@@ -80,7 +83,9 @@ def _forward(family: str, name: str, state_directory: Path) -> Iterator[str]:
         is_new = machine.create(path, texts.sysctls({**_router_advertisements(family), name: "1"}))
     except (HostSetupError, OSError) as error:
         fix = found.fix or sysctls.how_to_set({name: "1"})
-        yield f"Problem: {family} forwarding, which a floating address needs, could not be set up ({error}). As root, type: {fix}"
+        yield (
+            f"Problem: {family} forwarding, which a floating address needs, could not be set up ({error}). As root, type: {fix}"
+        )
         return
     if is_new or not found.ok:
         yield f"This host forwards {family}, now and at every boot ({path}). Its firewall should limit what it forwards."

@@ -43,7 +43,10 @@ def has_resolved() -> bool:
 
 
 def resolved_servers(*device: str) -> list[str] | None:
-    """The servers that systemd-resolved has, in all or for one device, without those of ``FallbackDNS=``. None if it does not say."""
+    """The servers that systemd-resolved has, in all or for one device, without those of ``FallbackDNS=``.
+
+    None if it does not say.
+    """
     answer = tools.run(["resolvectl", "dns", *device])
     # Lines such as "Global: 10.0.0.53" and "Link 2 (eth0):".
     return re.sub(r"(?m)^(Global|Link .*\)):", "", answer.output).split() if answer.ok else None
@@ -62,7 +65,10 @@ def why_resolved_is_left_alone() -> str | None:
     if servers is None:
         return "'resolvectl dns' fails"
     if not servers:  # resolved.conf(5): FallbackDNS= is used only "if no other DNS server information is known"
-        return "systemd-resolved has only its fallback servers, and would stop using them. Set DNS= in resolved.conf, and run this again"
+        return (
+            "systemd-resolved has only its fallback servers, and would stop using them. "
+            "Set DNS= in resolved.conf, and run this again"
+        )
     return None
 
 

@@ -22,7 +22,9 @@ _COMMENTS: Final = {
     "names.ipv4_range": "The addresses that are given to named VIPs. This must be the same on all nodes.",
     "names.dns_bind": "The address at which this node answers DNS queries for the names of VIPs.",
     "names.forward": "Containers' other queries go to this host's resolver.",
-    "host.floating": "Addresses of the LAN that one healthy node at a time answers for. Use the same list on all nodes of that LAN.",
+    "host.floating": (
+        "Addresses of the LAN that one healthy node at a time answers for. Use the same list on all nodes of that LAN."
+    ),
 }
 
 
@@ -69,10 +71,10 @@ def sysctls(values: Mapping[str, str]) -> str:
 def resolved_drop_in(server: Endpoint, zone: str) -> str:
     """The unit's drop-in with which systemd-resolved asks this node for the names of VIPs, and for no others.
 
-    Only a link's servers can be limited to some domains (systemd-resolved(8), "Protocols and Routing"). A global ``DNS=`` would be
-    asked for all names, or never if it is not the first. A link counts only while it has a carrier and an address wider than link
-    scope, so neither docker0 nor the device of the VIPs will do. Queries leave through the link, so it has the server's address.
-    The scope "site" keeps the kernel from choosing that address as a source for other hosts.
+    Only a link's servers can be limited to some domains (systemd-resolved(8), "Protocols and Routing"). A global ``DNS=`` would
+    be asked for all names, or never if it is not the first. A link counts only while it has a carrier and an address wider than
+    link scope, so neither docker0 nor the device of the VIPs will do. Queries leave through the link, so it has the server's
+    address. The scope "site" keeps the kernel from choosing that address as a source for other hosts.
     """
     begin = (
         f"ip link add {DNS_DEVICE} up type dummy",
@@ -135,5 +137,8 @@ def container_advice(dns_address: str | None, search: Sequence[str] = ()) -> lis
         f"    dns_search: {domains}",
         '    dns_opt: ["ndots:1"]',
         "",
-        "For such a client, the VIP wins over a service called web in its own project. 'minuteman status' names each collision.",
+        (
+            "For such a client, the VIP wins over a service called web in its own project. "
+            "'minuteman status' names each collision."
+        ),
     ]

@@ -1,6 +1,7 @@
 """``minuteman vips apply --watch``: keeps the kernel equal to the sources, using the daemon's control loop.
 
-This module gives :class:`~pyminuteman.controller.kernel.reconciler.Reconciler` its desired state, handles signals and prints results.
+This module gives :class:`~pyminuteman.controller.kernel.reconciler.Reconciler` its desired state, handles signals and prints
+results.
 """
 
 from __future__ import annotations
@@ -259,7 +260,8 @@ class WatchCommand:
         else:
             out("".join(f"{clean(line)}\n" for line in lines))
         err(
-            f"{report.plan.summary()}: {len(lines)} of {counted(len(report.plan), 'operation')} done in {report.elapsed_seconds * 1000:.1f} ms"
+            f"{report.plan.summary()}: {len(lines)} of {counted(len(report.plan), 'operation')} done in "
+            f"{report.elapsed_seconds * 1000:.1f} ms"
         )
 
     def _report_once(self, lines: Iterable[str]) -> None:

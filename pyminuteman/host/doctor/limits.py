@@ -1,4 +1,7 @@
-"""Checks the sizes of kernel tables: ports, conntrack, neighbours, file descriptors, iptables; and how long IPVS keeps idle connections."""
+"""Checks the sizes of kernel tables, and how long IPVS keeps idle connections.
+
+The tables are those of ports, conntrack, neighbours, file descriptors and iptables.
+"""
 
 from __future__ import annotations
 
@@ -140,7 +143,10 @@ def check_descriptors(pid: int | None = None) -> Finding:
 
 
 def check_idle_connections(configured_seconds: int, netns: str | None = None) -> Finding:
-    """Compare IPVS's timeout for idle TCP connections with the first keepalive. ``configured_seconds`` is 0 if the daemon sets none."""
+    """Compare IPVS's timeout for idle TCP connections with the first keepalive.
+
+    ``configured_seconds`` is 0 if the daemon sets none.
+    """
     identity = "limits.idle"
     try:
         with IPVSTable(scope=Scope.services(()), netns=netns) as table:
@@ -153,7 +159,10 @@ def check_idle_connections(configured_seconds: int, netns: str | None = None) ->
     what = f"IPVS forgets an idle TCP connection after {timeout} s, and TCP's first keepalive comes after {keepalive} s"
     if keepalive < timeout:
         return Finding(identity, Severity.OK, what, _WHY_IDLE)
-    cure = f"set ipvs.tcp_timeout_seconds = {keepalive + 300}, or: sysctl -w net.ipv4.tcp_keepalive_time={max(1, timeout * 2 // 3)}"
+    cure = (
+        f"set ipvs.tcp_timeout_seconds = {keepalive + 300}, "
+        f"or: sysctl -w net.ipv4.tcp_keepalive_time={max(1, timeout * 2 // 3)}"
+    )
     if timeout >= _IDLE_USUAL_SECONDS:  # as on every new host; a finding without a fix is shown only with --all
         return Finding(identity, Severity.INFO, what, f"{_WHY_IDLE}. If you have such clients, {cure}")
     return Finding(identity, Severity.WARNING, what, _WHY_IDLE, cure)

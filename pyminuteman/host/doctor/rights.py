@@ -15,8 +15,8 @@ _WHY_ADMIN: Final = (
 )
 _WHY_RAW: Final = "iptables-legacy opens a raw socket, which needs CAP_NET_RAW; nft does not"
 _WHY_FLOATING: Final = (
-    "floating addresses need CAP_NET_RAW to send ARP and NDP. This checks only doctor's own process. The service gets the right "
-    "from minuteman.service.d/floating.conf, and `minuteman status` says if the daemon lacks it"
+    "floating addresses need CAP_NET_RAW to send ARP and NDP. This checks only doctor's own process. "
+    "The service gets the right from minuteman.service.d/floating.conf, and `minuteman status` says if the daemon lacks it"
 )
 _WHY_BIND: Final = "listening on a low port such as 53 needs CAP_NET_BIND_SERVICE (see net.ipv4.ip_unprivileged_port_start)"
 _WHY_RESETS: Final = (

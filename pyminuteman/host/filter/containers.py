@@ -1,16 +1,17 @@
 """The rules in DOCKER-USER that accept the replies to a VIP's connections, where Docker would drop them.
 
-Requests leave IPVS as the host's own packets, and always arrive. Replies are forwarded, so they meet Docker's rules in two cases:
+Requests leave IPVS as the host's own packets, and always arrive. Replies are forwarded, so they meet Docker's rules in two
+cases:
 
-- The backend is a container of this host, which IPVS reaches at its own address, and the client is on another bridge. Docker before
-  28 drops all that goes from one of its bridges to another (libnetwork/drivers/bridge/setup_ip_tables_linux.go).
+- The backend is a container of this host, which IPVS reaches at its own address, and the client is on another bridge. Docker
+  before 28 drops all that goes from one of its bridges to another (libnetwork/drivers/bridge/setup_ip_tables_linux.go).
 - The client is outside the host, and the backend is on another host. Docker of any version sets the policy of FORWARD to DROP.
 
 An ``accept`` in another table cannot undo a drop, so our rules are in DOCKER-USER, the chain that Docker leaves to others.
 
 1. The chain is Docker's. We never create it, and write our rules whenever it is there.
-2. In the first case, an address keeps its rule for as long as it is served, even across a restart: removed backends still finish
-   their connections. In the second case it always has one.
+2. In the first case, an address keeps its rule for as long as it is served, even across a restart: removed backends still
+   finish their connections. In the second case it always has one.
 3. Like IPVS's table, the rules stay when the daemon ends. The next daemon removes those that it does not need.
 """
 

@@ -1,4 +1,4 @@
-"""Applies packet filter rules for VIPs in one network namespace, by nftables (``nft_table``) or iptables (``iptables_rules``)."""
+"""Applies VIPs' packet filter rules in one network namespace, by nftables (``nft_table``) or iptables (``iptables_rules``)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Keeps the rules that ``minuteman doctor --fix`` has left, for a process that does no set-up of its own.
 
-It writes only what it has seen before. Complete rules that differ are taken as meant, by doctor or by a daemon, unless they lack
-a group of rules, or exempt an address from masquerading that the process serves: then they come from a saved ruleset.
+It writes only what it has seen before. Complete rules that differ are taken as meant, by doctor or by a daemon, unless they
+lack a group of rules, or exempt an address from masquerading that the process serves: then they come from a saved ruleset.
 """
 
 from __future__ import annotations

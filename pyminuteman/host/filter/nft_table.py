@@ -11,10 +11,10 @@ chains at -100 see it: those of Docker, CNI portmap and all of iptables, legacy 
 original destination. Needs ``net.ipv4.vs.conntrack=1``. A packet still addressed to the VIP is being forwarded by route or
 tunnel and must keep its source address.
 
-**clamp** (filter, postrouting, priority -150). A client on this host reaches a VIP by a local route, so it announces the loopback's
-MSS, and a backend with a larger MTU sends segments that never arrive. The MSS of a SYN is lowered to what fits the route to the
-backend; it is never raised (nft_exthdr_tcp_set_eval). Without masquerading, conntrack is not asked, since that would switch it
-on: then NAT connections are clamped only if they come from this host, whose other SYNs fit their route already.
+**clamp** (filter, postrouting, priority -150). A client on this host reaches a VIP by a local route, so it announces the
+loopback's MSS, and a backend with a larger MTU sends segments that never arrive. The MSS of a SYN is lowered to what fits the
+route to the backend; it is never raised (nft_exthdr_tcp_set_eval). Without masquerading, conntrack is not asked, since that
+would switch it on: then NAT connections are clamped only if they come from this host, whose other SYNs fit their route already.
 
 At an address that is not ours alone, these three match the *shared* services one by one, and the guard matches nothing.
 

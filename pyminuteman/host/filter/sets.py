@@ -1,7 +1,8 @@
 """The VIP sets of the packet filter, for nftables and iptables alike. Pure.
 
 Masquerade, guard and bypass use two sets that the daemon maintains: VIP addresses, and VIP services (address, protocol,
-port). At an address that is not ours alone, only the listed *shared* services are touched. Without a daemon, everything that IPVS forwards is masqueraded, except services known to be foreign.
+port). At an address that is not ours alone, only the listed *shared* services are touched. Without a daemon, everything that
+IPVS forwards is masqueraded, except services known to be foreign.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from pyminuteman.ipvs.service import ServiceKey
 EngineName = Literal["auto", "nft", "iptables"]
 RESET_MARK: Final = 0x6D
 """The firewall mark of the packets that reset a cut connection whose client is on this host, and so has the VIP as its address.
-The carriers of nudges have it too. The guard lets them pass. It has none of the bits that Kubernetes, CNI, Calico, Cilium and Tailscale use."""
+The carriers of nudges have it too. The guard lets them pass. It has none of the bits that Kubernetes, CNI, Calico, Cilium and
+Tailscale use."""
 
 
 class Port(NamedTuple):

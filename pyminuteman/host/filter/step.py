@@ -17,8 +17,10 @@ from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavail
 _WHY: Final = {
     "masquerade": "without masquerading, backends answer clients directly from their own address, and connections time out",
     "guard": "without the guard, this host's own ports (ssh, databases) can be reached at VIP addresses",
-    "bypass": "without the bypass, a port that Docker or CNI portmap publishes on this host captures the connections to any VIP "
-    "with the same port number",
+    "bypass": (
+        "without the bypass, a port that Docker or CNI portmap publishes on this host captures the connections to any VIP with "
+        "the same port number"
+    ),
     "clamp": "without the MSS clamp, large answers hang if a backend has a larger MTU than this host",
 }
 _TOOLS: Final[tuple[EngineName, ...]] = ("nft", "iptables")
@@ -69,7 +71,10 @@ class FirewallStep:
             f"{wanted} through {engine.name}: {len(content.addresses)} addresses, {len(content.ports | content.shared)} ports"
         )
         if content.all_but is not None:
-            what += "; no daemon lists VIPs, so all IPVS traffic is masqueraded, and guard and bypass cover only VIPs listed earlier"
+            what += (
+                "; no daemon lists VIPs, so all IPVS traffic is masqueraded, "
+                "and guard and bypass cover only VIPs listed earlier"
+            )
         if problem := self.clamp_problem():
             return Finding("host.firewall", Severity.INFO, f"{what}; but the MSS is not clamped", why, problem)
         return Finding("host.firewall", Severity.OK, what, why)

@@ -1,7 +1,8 @@
 """The one way to run nft and iptables in a network namespace. Calls block.
 
 1. iptables has two variants, which keep separate rules. :func:`variants` lists them with the host's own choice first.
-2. Reading changes nothing. Naming a table of iptables-legacy would create it, so a table is named only where that cannot be avoided.
+2. Reading changes nothing. Naming a table of iptables-legacy would create it, so a table is named only where that cannot be
+   avoided.
 3. Writing changes only what its input names, and each table atomically.
 """
 

@@ -54,8 +54,8 @@ _LEGACY: Final = (
 class RulesetWatch:
     """Open sockets and files of one namespace. Opening blocks; :meth:`mark` does not. With ``services``, IPVS's count too.
 
-    What this kernel lacks, or this process may not read, is left out: then we have no rules there either. Open a new watch after
-    each change, which may have loaded a module.
+    What this kernel lacks, or this process may not read, is left out: then we have no rules there either. Open a new watch
+    after each change, which may have loaded a module.
 
     Raises:
         HostSetupError: The namespace cannot be entered.

@@ -1,10 +1,11 @@
-"""Keeps a host that does not hold a floating address from answering for it (Documentation/networking/ip-sysctl.rst). Calls block.
+"""Keeps a host that does not hold a floating address from answering for it. Calls block.
 
-Every node has a local route for the VIP. By default, Linux would answer ARP for it on any device, and would name it as the sender
-of its own ARP requests. Both would draw clients away from the holder. IPv6 does neither.
+Every node has a local route for the VIP. By default, Linux would answer ARP for it on any device, and would name it as the
+sender of its own ARP requests. Both would draw clients away from the holder. IPv6 does neither. The settings are described in
+Documentation/networking/ip-sysctl.rst.
 
-Nobody knows which of a host's devices reach the LAN, so all get the settings. They are written device by device, because ``all``
-can only be written in /proc/sys, and would override a stricter value that an operator has given to one device.
+Nobody knows which of a host's devices reach the LAN, so all get the settings. They are written device by device, because
+``all`` can only be written in /proc/sys, and would override a stricter value that an operator has given to one device.
 """
 
 from __future__ import annotations
@@ -38,8 +39,8 @@ class _Setting(NamedTuple):
 
 _SILENT: Final = frozenset({1, 2, 3})
 _SETTINGS: Final = {
-    # With 3, a device answers for every address of this host, but not for a mere local route. 1 would also hide the addresses of
-    # other devices, on which containers with an unnumbered link to their host depend.
+    # With 3, a device answers for every address of this host, but not for a mere local route. 1 would also hide the addresses
+    # of other devices, on which containers with an unnumbered link to their host depend.
     "arp_ignore": _Setting("arp_ignore", 19, wanted=3, good=_SILENT),
     "arp_announce": _Setting("arp_announce", 18, wanted=2, good=frozenset({2})),
     # Proxmox gives each VM a bridge of its own on the LAN. On the holder, all of them would answer every question.
@@ -88,7 +89,8 @@ class ARPKeeper:
     def keep(self, devices: Collection[Device], lans: Collection[str]) -> dict[str, str]:
         """Return what is still wrong with the devices named in ``lans``, with the fix.
 
-        Another device that stays wrong is no fault, since it may not reach the LAN. If it does answer there, other nodes report it.
+        Another device that stays wrong is no fault, since it may not reach the LAN. If it does answer there, other nodes report
+        it.
         """
         errors: dict[str, str] = {}
         if self._may_write:

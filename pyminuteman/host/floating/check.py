@@ -1,4 +1,7 @@
-"""The check of ``minuteman doctor`` for floating addresses. It sends nothing, so only the daemon can tell who answers on the LAN."""
+"""The check of ``minuteman doctor`` for floating addresses.
+
+It sends nothing, so only the daemon can tell who answers on the LAN.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +21,8 @@ _WHY: Final = (
     "the replies. `minuteman status` shows which node that is"
 )
 _WHY_ARP: Final = (
-    "every node has the VIP's address. Without arp_ignore and arp_announce, a node that is not the holder draws outside clients "
-    "to itself. With host.sysctls = false, the daemon does not set them"
+    "every node has the VIP's address. Without arp_ignore and arp_announce, "
+    "a node that is not the holder draws outside clients to itself. With host.sysctls = false, the daemon does not set them"
 )
 
 

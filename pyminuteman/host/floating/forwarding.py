@@ -11,7 +11,8 @@ from pyminuteman.host.sysctls import how_to_set, read_sysctl
 def why_not_forwarding(address: str, devices: Iterable[str] = ()) -> str:
     """Why this host cannot pass the replies of other hosts' backends on to clients, with the fix; empty if it can.
 
-    ``devices`` lead to the backends. In IPv4, the device on which a packet arrives decides (IN_DEV_FORWARD in net/ipv4/route.c).
+    ``devices`` lead to the backends. In IPv4, the device on which a packet arrives decides (IN_DEV_FORWARD in
+    net/ipv4/route.c).
     """
     if ":" in address:
         name = "net.ipv6.conf.all.forwarding"

@@ -122,8 +122,8 @@ def why_unusable(address: str, lan: Lan | None, present: Collection[DeviceAddres
     """Why this host must not use an address, with the fix; empty if it may."""
     if lan is None:
         return (
-            "no Ethernet device of this host has an address in its subnet. Choose a free address in the hosts' LAN, or remove it "
-            "from host.floating on this node"
+            "no Ethernet device of this host has an address in its subnet. "
+            "Choose a free address in the hosts' LAN, or remove it from host.floating on this node"
         )
     if address == lan.gateway:
         return f"it is the gateway of {lan.device}. Put a free address into host.floating"

@@ -1,7 +1,8 @@
 """Reads the addresses of this host's devices, and leases floating ones to a device. Calls block, and may raise OSError.
 
-A lease is an address with a short lifetime (IFA_CACHEINFO in rtnetlink(7)). The kernel answers for it while the daemon is busy or
-restarts, and removes it by itself if nobody renews it. The short lifetime also tells our addresses from those of other programs.
+A lease is an address with a short lifetime (IFA_CACHEINFO in rtnetlink(7)). The kernel answers for it while the daemon is busy
+or restarts, and removes it by itself if nobody renews it. The short lifetime also tells our addresses from those of other
+programs.
 """
 
 from __future__ import annotations

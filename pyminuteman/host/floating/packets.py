@@ -129,7 +129,7 @@ def _rank(mark: bytes) -> int | None:
 
 
 def socket_filter(addresses: Collection[str], witnesses: Collection[str]) -> bytes:
-    """A program for SO_ATTACH_FILTER that passes only packets about these addresses and from these witnesses, all of one family.
+    """An SO_ATTACH_FILTER program that passes only packets about these addresses and from these witnesses, all of one family.
 
     Without it, every ARP broadcast of a busy LAN would wake the process, and so would every IPv6 packet. The instructions are
     those of Documentation/networking/filter.rst. Of an IPv6 address, only the last four bytes are compared.

@@ -82,7 +82,8 @@ def address_request(entry: Address, *, add: bool) -> Request:
     # Several hosts may have our addresses. The kernel's detection of that would take a second, and then disable them for good.
     flags = _NO_DUPLICATE_DETECTION if family == socket.AF_INET6 else 0
     body = ADDRESS.pack(family, entry.prefix, flags, entry.scope, entry.device)
-    # With IFA_ADDRESS, a deletion also compares the prefix, so it spares the same address of another program (inet_rtm_deladdr).
+    # With IFA_ADDRESS, a deletion also compares the prefix, so it spares the same address of another program
+    # (inet_rtm_deladdr).
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
     if not add:
         return Request(DELETE_ADDRESS, 0, body)

@@ -1,7 +1,7 @@
 """Sends nudges with no other right than CAP_NET_ADMIN.
 
-A raw socket would need CAP_NET_RAW, and a socket on the VIP's port 80 CAP_NET_BIND_SERVICE. So we send the client a *carrier*: an
-ordinary SYN with our mark. A rule queues it, and the listener replaces its content with the nudge (nfqnl_mangle in
+A raw socket would need CAP_NET_RAW, and a socket on the VIP's port 80 CAP_NET_BIND_SERVICE. So we send the client a *carrier*:
+an ordinary SYN with our mark. A rule queues it, and the listener replaces its content with the nudge (nfqnl_mangle in
 ``net/netfilter/nfnetlink_queue.c``). The carrier is TCP because newer kernels do not let the protocol of an IPv6 packet change.
 
 Conntrack has seen the carrier as a new connection, and does not look again. So this host's own firewall does not take the nudge

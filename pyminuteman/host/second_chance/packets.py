@@ -38,7 +38,8 @@ def attempt_of(packet: bytes) -> Attempt | None:
     sender, receiver = zip((source, destination), _PORTS.unpack_from(rest), strict=True)
     if is_quoted or not int.from_bytes(rest[_FLAGS]) & _RST:
         return Attempt(sender, receiver)
-    # The reset of a SYN has the sequence number 0 (RFC 9293, 3.10.7.1). Any other ends a connection that the backend has accepted.
+    # The reset of a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).
+    # Any other ends a connection that the backend has accepted.
     return None if any(rest[_SEQUENCE]) else Attempt(receiver, sender)
 
 

@@ -47,7 +47,10 @@ _HOOKS: Final = ("input", "forward", "output")
 
 
 def queue_number(slot: int) -> int:
-    """The number of a slot's queue and log group, and the port of its carriers. It is far from 0, where other programs begin."""
+    """The number of a slot's queue and log group, and the port of its carriers.
+
+    It is far from 0, where other programs begin.
+    """
     return GOSSIP_PORT + slot
 
 
@@ -185,7 +188,10 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
             for address, port in of_version(services, version)
         ],
         f"{chain}-REPORT": [
-            f"{syn} -m limit --limit {_SYNS_PER_SECOND}/second --limit-burst {_SYNS_PER_SECOND} -j NFLOG --nflog-group {number}",
+            (
+                f"{syn} -m limit --limit {_SYNS_PER_SECOND}/second --limit-burst {_SYNS_PER_SECOND} "
+                f"-j NFLOG --nflog-group {number}"
+            ),
             f"{syn} -j RETURN",
             # An ICMP error has no ports to tell connections apart. But unlike a reset it leaves the conntrack entry alive.
             f"{icmp} -m connlabel --label {_LABEL} -j RETURN",

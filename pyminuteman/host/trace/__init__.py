@@ -1,1 +1,1 @@
-"""Finds where connections to a VIP are lost: by trying them (``tracing``), or from the firewall's rules alone (``forecast``)."""
+"""Finds where connections to a VIP are lost: by trying them (``tracing``), or from firewall rules alone (``forecast``)."""

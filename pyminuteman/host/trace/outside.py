@@ -59,5 +59,8 @@ def _cause(host: Station, key: ServiceKey, device: str, backend: Endpoint) -> st
     for drop in host.certain_drops(packets):
         if advice.owner(drop) != "minuteman":  # our own rules are checked where they are written
             traffic = "the replies to connections" if drop.packet.is_reply else "connections"
-            return f"the firewall drops {traffic} to {protocol}://{vip}: {advice.culprit(drop)}. Type: {advice.remedy(drop, key.address)}"
+            return (
+                f"the firewall drops {traffic} to {protocol}://{vip}: {advice.culprit(drop)}. "
+                f"Type: {advice.remedy(drop, key.address)}"
+            )
     return ""

@@ -1,7 +1,7 @@
 """Says at which step a connection was lost.
 
-The first packet is followed through each namespace on its way, and then the reply is followed back. What was seen of the packets
-decides where the connection was lost. Only then are the rules and settings of that place asked why.
+The first packet is followed through each namespace on its way, and then the reply is followed back. What was seen of the
+packets decides where the connection was lost. Only then are the rules and settings of that place asked why.
 """
 
 from __future__ import annotations
@@ -145,7 +145,10 @@ class _Judge:
         if sent and replies and (link := station.link(sent[0].device)):
             size = min(sent[0].mss, replies[0].mss) + _HEADER_BYTES[station.version]
             if size > link.mtu:
-                what = f"it was answered, but large answers may hang: the backend will send {size} bytes, and {sent[0].device} has an MTU of {link.mtu}"
+                what = (
+                    "it was answered, but large answers may hang: "
+                    f"the backend will send {size} bytes, and {sent[0].device} has an MTU of {link.mtu}"
+                )
                 return Verdict(None, what, "give the backend and this host the same MTU")
         return Verdict(None, "it was answered")
 
@@ -212,7 +215,10 @@ class _Judge:
                 return verdict
         if self.is_routed or attempt.error == errno.ECONNREFUSED or len(attempt.ports) > 1:
             return None
-        what = f"{station.name} could not send the packet to {address}: the next machine on {station.device_to(address)} does not answer"
+        what = (
+            f"{station.name} could not send the packet to {address}: "
+            f"the next machine on {station.device_to(address)} does not answer"
+        )
         if self._is_before_ipvs(station):
             return self._no_route(what)
         return Verdict(Step.BACKEND, what, "start the backend's host, or repair the network to it")

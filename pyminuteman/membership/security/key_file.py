@@ -97,7 +97,8 @@ def load_key_file(path: str | os.PathLike[str]) -> list[Key]:
     """Load the keys of a file, primary key first.
 
     Raises:
-        KeyringError: The file cannot be read, others may read it, it is a symbolic link, or not a key file. The text says what to do.
+        KeyringError: The file cannot be read, others may read it, it is a symbolic link, or not a key file. The text says what
+            to do.
     """
     return [entry.key for entry in load_key_entries(path)]
 

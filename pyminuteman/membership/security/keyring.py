@@ -3,8 +3,8 @@
 Entropy is injectable. A rejected datagram yields None and a counted reason, so unauthenticated traffic costs microseconds and
 retains no memory. ``docs/internals/wire.md`` has the reasons and the threat model.
 
-A nonce is a boot id and a counter, and no two senders may have the same (NIST SP 800-38D, section 8). So each membership draws a
-boot id of its own (:meth:`Keyring.borrowed`), and so does a ring that seals in another process than the one that made it.
+A nonce is a boot id and a counter, and no two senders may have the same (NIST SP 800-38D, section 8). So each membership draws
+a boot id of its own (:meth:`Keyring.borrowed`), and so does a ring that seals in another process than the one that made it.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 Pure. A lane is one kind of sealed message: datagrams, or stream hellos. Each has its own counter, label and replay windows, so
 that neither accepts the other's messages. Layouts are described in ``docs/internals/wire.md``.
 
-Nonces (NIST SP 800-38D section 8.2.1, the deterministic construction): the key is derived for each process, from 12 random bytes
-that it draws at its start, so the counter alone makes the nonce unique, and a restart cannot repeat one.
+Nonces (NIST SP 800-38D section 8.2.1, the deterministic construction): the key is derived for each process, from 12 random
+bytes that it draws at its start, so the counter alone makes the nonce unique, and a restart cannot repeat one.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ BOOT_BYTES: Final = 12
 TAG_BYTES: Final = 16
 """Size of AES-GCM's tag."""
 COUNTER_MAX: Final = 1 << 48
-"""Highest counter, within the limits of every cipher used: nine years at a million a second. After it a process must restart."""
+"""Highest counter, within the limits of every cipher used: nine years at a million a second.
+
+After it a process must restart.
+"""
 EXHAUSTED: Final = f"this process has sealed {COUNTER_MAX} messages, the maximum: restart it"
 CIPHER_ERRORS: Final = (InternalError, UnsupportedAlgorithm)
 """What ``cryptography`` raises when its libcrypto fails. A forgery raises ``InvalidTag`` instead."""

@@ -27,12 +27,13 @@ class ConsulOptions:
             keeps its backends when all fail.
         keep_warning: Keep instances in the warning state at ``Weights.Warning``, as Consul's DNS does by default. Implied by
             ``keep_critical``.
-        with_agents: Consul's nodes are members of our cluster, under the same addresses: a backend is reachable while its node is.
+        with_agents: Consul's nodes are members of our cluster, under the same addresses: a backend is reachable while its node
+            is.
         wait_seconds: How long a query may stay open (1 to 600).
         pause_seconds: Minimum interval between queries of one watch, with a burst of two (0 to 60).
         settle_seconds: How long changes are batched.
-        consistency: Who may answer: any server (``stale``), the leader (``default``), or the leader once a majority has confirmed it
-            (``consistent``).
+        consistency: Who may answer: any server (``stale``), the leader (``default``), or the leader once a majority has
+            confirmed it (``consistent``).
 
     Raises:
         ConfigurationError: A number out of its range.

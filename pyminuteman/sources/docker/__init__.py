@@ -1,1 +1,1 @@
-"""VIPs from Docker or Podman containers (docs/sources/docker.md). Start reading at :mod:`~pyminuteman.sources.docker.source`."""
+"""VIPs from Docker or Podman containers (docs/sources/docker.md). Start at :mod:`~pyminuteman.sources.docker.source`."""

@@ -156,8 +156,8 @@ def _shown(version: Version) -> str:
 def network_drivers(answer: object) -> dict[str, str]:
     """Parse ``/networks`` into drivers, keyed by both network id and name.
 
-    Two kinds of bridges get a name of their own: ``closed`` if no published port leads there or the host has no address on it, and
-    ``routed`` if other hosts reach its containers directly (docs.docker.com/engine/network/drivers/bridge).
+    Two kinds of bridges get a name of their own: ``closed`` if no published port leads there or the host has no address on it,
+    and ``routed`` if other hosts reach its containers directly (docs.docker.com/engine/network/drivers/bridge).
     """
     if not isinstance(answer, list):
         raise SourceError("the engine's list of networks is malformed")

@@ -4,8 +4,8 @@
 ``minuteman.drain=30`` are settings, as in Consul tags. ``minuteman.web.vip``, ``minuteman.web.port`` and so on describe another
 VIP. ``VIP_0=web:80`` is read like a Mesos port label.
 
-Labels that claim nothing are ignored: an empty one, which switches an image's label off; one of another tool that happens to begin
-with ``vip``; and all those of a one-off container of ``docker compose run``, which inherits its service's.
+Labels that claim nothing are ignored: an empty one, which switches an image's label off; one of another tool that happens to
+begin with ``vip``; and all those of a one-off container of ``docker compose run``, which inherits its service's.
 
 An invalid label does not affect the others. An invalid VIP label falls back to its last valid value in a container of the same
 name; without one, no VIP that it may refer to is removed.

@@ -1,7 +1,7 @@
 """The names that the engine's own DNS gives to containers, and their collisions with the names of VIPs.
 
-On a user-defined network, Docker answers for each container's name and aliases (docs.docker.com/engine/network). A client with our
-search domain tries that domain first (resolv.conf(5), ``ndots``), and so gets the VIP of the same name instead.
+On a user-defined network, Docker answers for each container's name and aliases (docs.docker.com/engine/network). A client with
+our search domain tries that domain first (resolv.conf(5), ``ndots``), and so gets the VIP of the same name instead.
 """
 
 from __future__ import annotations

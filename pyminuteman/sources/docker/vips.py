@@ -165,7 +165,10 @@ class _Claims:
             where = _where(container, f"{group.prefix}{name}")
             winner, who = claim.settings.setdefault(name, (value, where))
             if winner != value:
-                reason = f"{short(shown_value(name, value))} is ignored for {key}: using {short(shown_value(name, winner))} from {who}"
+                reason = (
+                    f"{short(shown_value(name, value))} is ignored for {key}: "
+                    f"using {short(shown_value(name, winner))} from {who}"
+                )
                 self._problems.append(SourceProblem(where, reason))
         for row in rows:
             at = row["address"], row["port"]
@@ -219,7 +222,10 @@ class _Claims:
         if check is not None and check.port and not inside:
             protocol = {"udp": Protocol.UDP, "dns": vip.key.protocol}.get(check.kind, Protocol.TCP)
             if (protocol, check.port) not in published:
-                reason = f"this container is checked from outside: publish the check's port as -p {check.port}:{check.port}, or omit that port"
+                reason = (
+                    "this container is checked from outside: "
+                    f"publish the check's port as -p {check.port}:{check.port}, or omit that port"
+                )
                 self._problems.append(SourceProblem(_where(container, "check"), reason))
         # Also without a check of the VIP's own: the default check, which a source does not know, may have a port.
         return replace(backend, container_address=inside[0] if inside else "", published_ports=published)

@@ -1,1 +1,1 @@
-"""VIPs from Kubernetes Services (docs/sources/kubernetes.md). Start reading at :mod:`~pyminuteman.sources.kubernetes.source`."""
+"""VIPs from Kubernetes Services (docs/sources/kubernetes.md). Start at :mod:`~pyminuteman.sources.kubernetes.source`."""

@@ -2,8 +2,8 @@
 
 Only the fields that IPVS needs are kept. An invalid object becomes an :class:`Unreadable` and does not affect the others.
 
-Sources: the API reference (kubernetes.io/docs/reference/kubernetes-api/service-resources: service-v1, endpoint-slice-v1), "API concepts" for lists and
-events, "Well-known labels". ``discovery.k8s.io/v1beta1`` differs from v1 in nothing that is read here.
+Sources: the API reference (kubernetes.io/docs/reference/kubernetes-api/service-resources: service-v1, endpoint-slice-v1), "API
+concepts" for lists and events, "Well-known labels". ``discovery.k8s.io/v1beta1`` differs from v1 in nothing that is read here.
 """
 
 from __future__ import annotations
@@ -171,7 +171,10 @@ def _persistence(spec: Mapping[str, Any]) -> Persistence | None:
 
 
 def read_slice(name: Name, row: Mapping[str, Any]) -> Slice:
-    """Parse an EndpointSlice, or raise SourceError. The deprecated type ``FQDN`` has no defined meaning and gets no endpoints."""
+    """Parse an EndpointSlice, or raise SourceError.
+
+    The deprecated type ``FQDN`` has no defined meaning and gets no endpoints.
+    """
     labels = table(table(row.get("metadata")).get("labels"))
     service = Name(name.namespace, text(labels.get(SERVICE_NAME)))
     if row.get("addressType") == "FQDN":

@@ -6,8 +6,8 @@
    kept until that list is complete.
 4. Versions are opaque and never ordered.
 
-Source: "Kubernetes API Concepts" (kubernetes.io/docs/reference/using-api/api-concepts): "Efficient detection of changes", "Watch bookmarks",
-"Retrieving large results sets in chunks", "Resource versions".
+Source: "Kubernetes API Concepts" (kubernetes.io/docs/reference/using-api/api-concepts): "Efficient detection of changes",
+"Watch bookmarks", "Retrieving large results sets in chunks", "Resource versions".
 """
 
 from __future__ import annotations

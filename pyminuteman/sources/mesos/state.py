@@ -322,7 +322,7 @@ class Readiness:
         self._after_recovery = recovering
 
     def check(self, now: float, *, recovering: bool, waiting: bool) -> bool:
-        """Return whether the state is ready, given whether agents are still ``recovering`` and tasks are parked (``waiting``)."""
+        """Whether the state is ready, given whether agents are still ``recovering`` and tasks are parked (``waiting``)."""
         if self._stage is _Stage.AGENTS and (not recovering or now >= self._ends_at):
             self._stage, self._ends_at = _Stage.TASKS, now + self._tasks_seconds
         # After a recovery agents arrive before their tasks, so having no parked task proves nothing.

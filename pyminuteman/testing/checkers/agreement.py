@@ -45,7 +45,10 @@ class MembersAgree(Checker):
             return
         for node in sorted(members.keys() - newest.keys()):
             if members[node].status not in _GONE:
-                yield f"{process.name} sees {self.world.name_of(node)} as {_status_name(members[node].status)}, which it cannot reach"
+                yield (
+                    f"{process.name} sees {self.world.name_of(node)} as {_status_name(members[node].status)}, "
+                    "which it cannot reach"
+                )
 
 
 def _status_name(status: object) -> str:

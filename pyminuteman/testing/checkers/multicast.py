@@ -44,7 +44,10 @@ class MulticastOnce(Checker):
             for process in self.world.processes:
                 lasted = process.started_at + self.bounds.joined < packet.time and truth.ran(process, packet.time, until)
                 if lasted and process is not packet.origin and not self._delivered[packet.payload, process]:
-                    yield f"{process.name} did not get packet {label(packet.payload)}, sent by {packet.origin.name} at {packet.time:.4f}"
+                    yield (
+                        f"{process.name} did not get packet {label(packet.payload)}, "
+                        f"sent by {packet.origin.name} at {packet.time:.4f}"
+                    )
 
 
 def label(payload: bytes) -> str:

@@ -30,4 +30,7 @@ class RoutesHold(Checker):
                     if steps[-1] != other.id or any(
                         b not in links.get(a, ()) or a not in links.get(b, ()) for a, b in pairwise(steps)
                     ):
-                        yield f"{process.name} has a route to {other.name} that is invalid: {' '.join(map(self.world.name_of, steps))}"
+                        yield (
+                            f"{process.name} has a route to {other.name} that is invalid: "
+                            f"{' '.join(map(self.world.name_of, steps))}"
+                        )

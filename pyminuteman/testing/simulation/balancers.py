@@ -1,8 +1,8 @@
 """A complete simulated node: the store, the controller, and an IPVS table that outlives the daemon.
 
-``Controller``, ``KernelSync``, the schedule of probes and the hysteresis of health checks are the production code. The clock, the
-kernel (:class:`~pyminuteman.testing.fake_kernel.FakeKernel`) and the servers (:mod:`~pyminuteman.testing.simulation.machines`) are
-simulated.
+``Controller``, ``KernelSync``, the schedule of probes and the hysteresis of health checks are the production code. The clock,
+the kernel (:class:`~pyminuteman.testing.fake_kernel.FakeKernel`) and the servers
+(:mod:`~pyminuteman.testing.simulation.machines`) are simulated.
 """
 
 from __future__ import annotations

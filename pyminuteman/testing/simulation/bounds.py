@@ -1,13 +1,13 @@
 """The time bounds that the checkers enforce, computed from the protocol's constants.
 
 Pure. The formulas follow the rules at the top of :mod:`pyminuteman.membership.failure_detector`.
-With ``T`` the heartbeat interval, ``j`` its jitter, ``t`` an answer's timeout, ``d`` the slowest datagram, ``w`` how late a timer
-may fire:
+With ``T`` the heartbeat interval, ``j`` its jitter, ``t`` an answer's timeout, ``d`` the slowest datagram, ``w`` how late a
+timer may fire:
 
 - **suspected**: a victim's last heartbeat arrives at most ``d`` after its death. It is overdue ``T (1 + j) + t``
-  later, and silent on all paths after another ``t``. Two timers may be late by ``w``. Where at least three neighbours of one node
-  die together, it doubts itself first, which costs ``2 t (1 + k)`` for ``k`` dead. The news then takes ``h`` hops of the urgent
-  batch and ``d`` each.
+  later, and silent on all paths after another ``t``. Two timers may be late by ``w``. Where at least three neighbours of one
+  node die together, it doubts itself first, which costs ``2 t (1 + k)`` for ``k`` dead. The news then takes ``h`` hops of the
+  urgent batch and ``d`` each.
 - **down**: ``down_after_seconds`` more.
 - **never down**: a paused process is suspected no sooner than two minimum timeouts into the pause, and is down
   ``down_after_seconds`` later, unless its refutation arrives first.

@@ -1,7 +1,8 @@
 """Seeded calm days: every backend is healthy, and only harmless things happen.
 
-One to four machines run a daemon, and six more run only servers. A seed draws the VIPs and a few events. Clients connect all the
-time, and the SYNs that they repeat make their hosts probe. :class:`~pyminuteman.testing.checkers.calm.Calm` checks the kernels.
+One to four machines run a daemon, and six more run only servers. A seed draws the VIPs and a few events. Clients connect all
+the time, and the SYNs that they repeat make their hosts probe. :class:`~pyminuteman.testing.checkers.calm.Calm` checks the
+kernels.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ clock, on hash order or on unseeded randomness, so the seed determines the run.
 
 1. A node is called when a datagram reaches it and when its timer is due, and its effects are carried out at once. Time
    passes only on the network, in timers that fire late, and where a process is paused.
-2. A node has one valid wake in the heap. When it wants an earlier one, that is added and the old one goes stale; when it wants a
-   later one, the old one comes up, finds nothing due, and is put back.
+2. A node has one valid wake in the heap. When it wants an earlier one, that is added and the old one goes stale; when it wants
+   a later one, the old one comes up, finds nothing due, and is put back.
 3. A paused process gets nothing. Datagrams wait in a bounded buffer, as in the kernel; at the thaw they come in before or after
    the timers that are late, as the seed decides.
 4. Datagrams go to whoever has the address when they arrive, streams to the process that they were opened to.

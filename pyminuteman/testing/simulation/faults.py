@@ -1,7 +1,7 @@
 """Fault options and the simulated network.
 
-Pure. Loss, delay and the rest are drawn per datagram; cuts are a set of directed pairs of hosts. Streams stand for TCP: nothing is
-lost or reordered, loss only delays, and a cut in either direction ends them.
+Pure. Loss, delay and the rest are drawn per datagram; cuts are a set of directed pairs of hosts. Streams stand for TCP: nothing
+is lost or reordered, loss only delays, and a cut in either direction ends them.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ class Faults:
     clock_drift: float = 0.0
     """How much faster or slower a monotonic clock runs, at most (1e-4: a bad crystal)."""
     receive_buffer_datagrams: int = 256
-    """The receive buffer of a paused process. Linux's default of 208 KiB holds about 256 small datagrams with their overhead."""
+    """The receive buffer of a paused process.
+
+    Linux's default of 208 KiB holds about 256 small datagrams with their overhead.
+    """
 
     def __post_init__(self) -> None:
         for field in fields(self):

@@ -1,7 +1,7 @@
 """A LAN on which nodes elect the holders of floating addresses. Pure.
 
-A :class:`Machine` is a kernel: it answers for its addresses whether or not a daemon runs, and keeps a neighbour cache. The gateway,
-clients and strangers are only that. A :class:`LanNode` also has a daemon, which drives the real ``Election``.
+A :class:`Machine` is a kernel: it answers for its addresses whether or not a daemon runs, and keeps a neighbour cache. The
+gateway, clients and strangers are only that. A :class:`LanNode` also has a daemon, which drives the real ``Election``.
 """
 
 from __future__ import annotations

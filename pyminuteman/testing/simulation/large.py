@@ -1,6 +1,7 @@
 """Measures and checks large clusters: idle traffic, failures, a join and a multicast.
 
-The cluster starts warm (:mod:`pyminuteman.testing.simulation.warm_start`), or cold, which for 1,000 nodes takes over half an hour.
+The cluster starts warm (:mod:`pyminuteman.testing.simulation.warm_start`), or cold, which for 1,000 nodes takes over half an
+hour.
 """
 
 from __future__ import annotations

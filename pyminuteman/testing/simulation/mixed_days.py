@@ -30,7 +30,10 @@ def _settled(day: Day) -> Day:
 
 
 def handshakes_in_flight(seed: int) -> list[str]:
-    """All servers answer, from another site, while daemons stumble and deploys are announced. No handshake may lose its entry."""
+    """All servers answer, from another site, while daemons stumble and deploys are announced.
+
+    No handshake may lose its entry.
+    """
     day = _settled(Day(seed, Story()))
     day.machines.loss = 0.0
     day.run(SETTLED_SECONDS)

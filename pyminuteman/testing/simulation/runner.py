@@ -135,7 +135,8 @@ def _play(world: Simulation, act: Iterable[Operation], name: str, bounds: Bounds
     world.observers.remove(calm)
     if calm.seen:
         return [f"{world.now:.4f} converged, but then {what}" for what in calm.seen]
-    # Nodes with free view slots may have made new links that are still propagating, or that wait because the cluster is forming.
+    # Nodes with free view slots may have made new links that are still propagating,
+    # or that wait because the cluster is forming.
     deadline = world.now + LINKS_BATCH_SECONDS + bounds.news + bounds.repair
     while _is_unsettled(checkers):
         if world.now >= deadline:

@@ -24,7 +24,10 @@ _FLUSH_SECONDS = 0.06
 
 
 def random_graph(nodes: int, degree: int, rng: Random) -> list[tuple[int, int]]:
-    """Edges of a connected graph in which nearly every node has ``degree`` neighbours, and none has more: a ring and random chords."""
+    """Edges of a connected graph in which nearly every node has ``degree`` neighbours, and none has more.
+
+    The graph is a ring with random chords.
+    """
     order = rng.sample(range(nodes), nodes)
     ring = [*pairwise(order), (order[-1], order[0])]
     edges = {(min(edge), max(edge)): None for edge in (ring if degree > 1 else ring[::2])}
