@@ -1,4 +1,7 @@
-"""The C modules, the abi3 tag, what lies beside the package, and what is made of the checkout; everything else is in pyproject.toml."""
+"""The C modules, the abi3 tag, what lies beside the package, and what is made of the checkout.
+
+Everything else is in pyproject.toml.
+"""
 
 import sys
 from pathlib import Path
@@ -17,7 +20,8 @@ shipped |= {
     for path in sorted(Path("contrib").rglob("*"))
     if path.is_file()
 }
-# Of pyminuteman.testing, what docs/reference/library.md names and what that imports; the rest is for the tests of this repository.
+# Of pyminuteman.testing, what docs/reference/library.md names and what that imports.
+# The rest is for the tests of this repository.
 TESTING = {
     "__init__", "fake_kernel", "guest", "guest_init", "guest_processes", "kernel_guest", "network_namespace", "processes",
     "pytest_kernel", "pytest_kernel_conversation", "pytest_kernel_inner", "qemu_guest", "qemu_kernel", "uml_registers",

@@ -370,7 +370,10 @@ def main() -> None:
         "total, CPU ms",
         "event to kernel, elapsed ms",
     ]
-    text = f"{table(heading, rows)}\n\n{measured_on(machine())}. Each cell is the median of {options.changes} changes, with the worst in brackets."
+    text = (
+        f"{table(heading, rows)}\n\n"
+        f"{measured_on(machine())}. Each cell is the median of {options.changes} changes, with the worst in brackets."
+    )
     print(text)
     if save:
         fill(PAGE, *MARKS, text + "\n")

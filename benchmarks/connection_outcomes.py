@@ -1,8 +1,11 @@
-"""What a reading of the kernel's connection table costs, by the number of connections. Needs root and IPVS; in the guest kernel::
+"""What a reading of the kernel's connection table costs, by the number of connections.
+
+Needs root and IPVS; in the guest kernel::
 
     python -m pyminuteman.testing.kernel_guest -- .venv/bin/python benchmarks/connection_outcomes.py
 
-Connections are made of single SYNs that nobody answers, from many addresses, by a raw socket: the table is real, the clients are not.
+Connections are made of single SYNs that nobody answers, from many addresses, by a raw socket: the table is real, the clients
+are not.
 """
 
 from __future__ import annotations

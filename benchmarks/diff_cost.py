@@ -4,9 +4,9 @@ Both tables have 1,000 services of 100, packed, in memory. Cases: they are equal
 that differs (so that nothing can be passed over). The engine is ``differing`` and the merge in C; beside
 it ``diff`` of plan.py, the same in pure Python, which tests hold to the same plans.
 
-Time: median of repetitions in one process. Memory: how far the peak of resident memory (VmHWM) rises above what the process held
-before the first diff. Instructions: callgrind over the whole process, with one diff and with three; half of the difference.
-Runs natively; no IPVS is touched.
+Time: median of repetitions in one process. Memory: how far the peak of resident memory (VmHWM) rises above what the process
+held before the first diff. Instructions: callgrind over the whole process, with one diff and with three; half of the
+difference. Runs natively; no IPVS is touched.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Hosts of a `DaemonCluster` as the benchmarks with traffic need them: daemons with default settings, and a look at their kernels."""
+"""Hosts of a `DaemonCluster` for the benchmarks with traffic: daemons with default settings, and a look at their kernels."""
 
 from __future__ import annotations
 

@@ -36,4 +36,7 @@ def load(seconds: float = 2.0) -> float:
 
 def measured_on(found: Mapping[str, Any]) -> str:
     """The begin of the sentence below figures, from what :func:`machine` found when they were measured."""
-    return f"Measured {found['date']} on {found['cpu']}, {found['cpus']} processors, Linux {found['release']}, Python {found['python']}"
+    return (
+        f"Measured {found['date']} on {found['cpu']}, {found['cpus']} processors, Linux {found['release']}, "
+        f"Python {found['python']}"
+    )

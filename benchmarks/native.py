@@ -1,11 +1,11 @@
 """What would it cost without the guest? An estimate from two measured parts.
 
 A guest multiplies the cost of system calls, and with it the distance between a program that makes two and one that makes
-thousands. So here, on the host's own kernel and with nothing of IPVS in it, everybody sends the same messages as type NLMSG_NOOP:
-the kernel acknowledges them and does nothing. That is building, system calls and netlink at their true cost. What IPVS itself
-does for the changes is kernel code, which a guest runs at full speed; it is taken from the guest's measurement of the limit
-(see ``estimate`` in report.py). The sum is an estimate, not a measurement on one machine. Both are the least of the repetitions: what
-disturbs a measurement only adds to it.
+thousands. So here, on the host's own kernel and with nothing of IPVS in it, everybody sends the same messages as type
+NLMSG_NOOP: the kernel acknowledges them and does nothing. That is building, system calls and netlink at their true cost. What
+IPVS itself does for the changes is kernel code, which a guest runs at full speed; it is taken from the guest's measurement of
+the limit (see ``estimate`` in report.py). The sum is an estimate, not a measurement on one machine. Both are the least of the
+repetitions: what disturbs a measurement only adds to it.
 
 ipvsadm cannot be made to send something else. For each change it opens a socket and looks the family up: ``limit.c`` does just
 that, which is less than ipvsadm does.

@@ -1,11 +1,12 @@
 """Says when the kernel's table has changed: a process of its own watches the weight of one backend.
 
-``python -m benchmarks.poller ADDRESS PORT BACKEND``: on each line of standard input it reads that service over netlink, every millisecond, and
-answers with the time of the change (``time.perf_counter``, the same clock in all processes). The line says which change: ``1``, the backend takes
-connections; ``0``, it takes none; empty, its weight is another than at the last line.
+``python -m benchmarks.poller ADDRESS PORT BACKEND``: on each line of standard input it reads that service over netlink, every
+millisecond, and answers with the time of the change (``time.perf_counter``, the same clock in all processes). The line says
+which change: ``1``, the backend takes connections; ``0``, it takes none; empty, its weight is another than at the last line.
 
-There is one processor in a guest, and whoever watches is in the way of who is watched. Without any pause a change comes half as late again,
-also when the watcher is SCHED_IDLE: what it has begun holds up others until the next tick. So it sleeps between two looks.
+There is one processor in a guest, and whoever watches is in the way of who is watched. Without any pause a change comes half as
+late again, also when the watcher is SCHED_IDLE: what it has begun holds up others until the next tick. So it sleeps between two
+looks.
 """
 
 from __future__ import annotations

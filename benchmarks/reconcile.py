@@ -1,10 +1,11 @@
 """Measure how long it takes to load, change and read an IPVS table, and how close that is to the limit.
 
-The benchmark runs this library, its peers and ``limit.c``, a C program that does the least that any program must do, on tables of up to
-100,000 destinations. All take turns on one kernel: this host's if it has IPVS and we are root, otherwise a user-mode-linux guest's.
-README.md describes the method.
+The benchmark runs this library, its peers and ``limit.c``, a C program that does the least that any program must do, on tables
+of up to 100,000 destinations. All take turns on one kernel: this host's if it has IPVS and we are root, otherwise a
+user-mode-linux guest's. README.md describes the method.
 
-It prints a table, or JSON with ``-o json``. A run of everything takes about ten minutes and also writes ``results/reconcile.*``.
+It prints a table, or JSON with ``-o json``. A run of everything takes about ten minutes and also writes
+``results/reconcile.*``.
 """
 
 from __future__ import annotations
@@ -186,7 +187,10 @@ class Bench:
                 say(f"{repetition + 1}/{repeat} {workload.name:4} ms: {', '.join(parts)}")
 
     def count_system_calls(self, name: str) -> dict[str, float]:
-        """System calls a request (loading) and a service (reading), by strace. Not those that ask the time: elsewhere no calls."""
+        """System calls a request (loading) and a service (reading), by strace.
+
+        Not those that ask the time: elsewhere no calls.
+        """
         counts = {}
         peer = self.peers[name]
         for workload in TRACED.values():

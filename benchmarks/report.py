@@ -177,8 +177,8 @@ def machine(data: dict[str, Any]) -> str:
     where = "a user-mode-linux guest, one processor" if data["guest"] else "the host itself"
     return (
         f"Measured {about['date']} on {about['cpu']}, {about['cpus']} processors, Linux {about['release']}; IPVS of "
-        f"Linux {data['release']} in {where}, where a system call costs {data['system_call_us']:.1f} us. Python {about['python']}, "
-        f"{about['compiler']}; {versions}. The run took {data['seconds_in_all']:.0f} s."
+        f"Linux {data['release']} in {where}, where a system call costs {data['system_call_us']:.1f} us. "
+        f"Python {about['python']}, {about['compiler']}; {versions}. The run took {data['seconds_in_all']:.0f} s."
     )
 
 
@@ -188,9 +188,10 @@ def markdown(data: dict[str, Any]) -> str:
         "## This library against the limit, in the guest" if data["guest"] else "## This library against the limit",
         against_the_limit(data),
         (
-            "Times are medians of n repetitions, with the minimum and maximum in brackets. The ratio compares the medians, and the ratio in "
-            "brackets compares the minima. For W3, W3n and W7, the limit is a raw dump of the table. `converge(desired)` reads the table "
-            "before each change, so in W4, W5 and W8 its limit includes the same number of dumps."
+            "Times are medians of n repetitions, with the minimum and maximum in brackets. The ratio compares the medians, and "
+            "the ratio in brackets compares the minima. For W3, W3n and W7, the limit is a raw dump of the table. "
+            "`converge(desired)` reads the table before each change, "
+            "so in W4, W5 and W8 its limit includes the same number of dumps."
         ),
     ]
     if estimated(data):
@@ -198,18 +199,18 @@ def markdown(data: dict[str, Any]) -> str:
             "## Estimate for a host without the guest",
             estimates(data),
             (
-                "Each estimate is the sum of two measured minima: messages and system calls on the host's kernel, and the work of IPVS in "
-                "the guest. The factor in brackets compares a peer with our `converge`, which uses `audit=False` where a table already "
-                "exists. In W4 and W5 the peers are given the changes, while `converge` has to find them. The figure for ipvsadm is a lower "
-                "bound that leaves out starting the process."
+                "Each estimate is the sum of two measured minima: messages and system calls on the host's kernel, and the work "
+                "of IPVS in the guest. The factor in brackets compares a peer with our `converge`, which uses `audit=False` "
+                "where a table already exists. In W4 and W5 the peers are given the changes, while `converge` has to find "
+                "them. The figure for ipvsadm is a lower bound that leaves out starting the process."
             ),
             change_costs(data),
         ]
     parts += ["## All measurements in the guest" if data["guest"] else "## All measurements", in_the_guest(data)]
     if data["guest"]:
         parts.append(
-            "Do not compute factors from this table, because the guest penalises programs that make more system calls. Use the estimate "
-            "above to compare peers. There is no estimate for reading."
+            "Do not compute factors from this table, because the guest penalises programs that make more system calls. "
+            "Use the estimate above to compare peers. There is no estimate for reading."
         )
     if data.get("calls"):
         parts.append(system_calls(data))

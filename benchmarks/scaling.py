@@ -4,9 +4,9 @@
     python benchmarks/scaling.py --nodes 10000         # by hand: --help says what it takes
     python benchmarks/scaling.py --nodes 40 100 --cold # from a cold start
 
-Prints a Markdown table, and keeps the figures of each size in ``benchmarks/membership/results/scaling.json`` (those of other sizes
-stay), from where the report of ``make bench-membership`` has them. Each size runs in a process of its own, since memory is that
-process's. Method: docs/internals/simulation.md.
+Prints a Markdown table, and keeps the figures of each size in ``benchmarks/membership/results/scaling.json`` (those of other
+sizes stay), from where the report of ``make bench-membership`` has them. Each size runs in a process of its own, since memory
+is that process's. Method: docs/internals/simulation.md.
 """
 
 from __future__ import annotations
@@ -82,9 +82,9 @@ def markdown(figures: dict[str, dict[str, Any]]) -> str:
     head = ["nodes", *(f"{one['nodes']:,}{'' if one['cold_seconds'] is None else ', cold'}" for one in ordered)]
     made = sorted({f"Linux {one['machine']['release']}, Python {one['machine']['python']}" for one in ordered})
     about = (
-        "These figures are simulated by `benchmarks/scaling.py` on a virtual clock. The network takes 0.2 to 10 ms (mean 0.7), timers are "
-        "up to 2 ms late, and no processor is ever busy. Clusters that are not marked as cold start in a settled state "
-        f"(docs/internals/simulation.md). Memory and processor time were measured on {'; '.join(made)}."
+        "These figures are simulated by `benchmarks/scaling.py` on a virtual clock. The network takes 0.2 to 10 ms (mean 0.7), "
+        "timers are up to 2 ms late, and no processor is ever busy. Clusters that are not marked as cold start in a settled "
+        f"state (docs/internals/simulation.md). Memory and processor time were measured on {'; '.join(made)}."
     )
     return f"{table(head, ([name, *(cell(one) for one in ordered)] for name, cell in ROWS))}\n\n{about}"
 

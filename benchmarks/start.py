@@ -44,7 +44,8 @@ def cases(directory: Path) -> dict[str, tuple[str, ...]]:
         "vips list": (*MINUTEMAN, "vips", "list", "--socket", nobody),
         "check-config": (*MINUTEMAN, "check-config", "--config", config),
         "members run": (*MINUTEMAN, "members", "run", "--bind", "127.0.0.1:0"),
-        # A user whom nobody has ends it behind its first words, which are remarks on the configuration, and before it touches the host.
+        # A user whom nobody has ends it behind its first words, which are remarks on the configuration, and before it touches
+        # the host.
         "run": (*MINUTEMAN, "run", "--config", config, "--user", "nobody:of:that:name"),
     }
 

@@ -8,7 +8,10 @@ from types import FrameType
 
 
 def stop_cleanly() -> None:
-    """The first Ctrl-C, or SIGTERM, is an exception that takes guests, clusters and processes down; the next ones must not disturb that."""
+    """The first Ctrl-C, or SIGTERM, is an exception that takes guests, clusters and processes down.
+
+    The next ones must not disturb that.
+    """
 
     def stop(number: int, _frame: FrameType | None) -> None:
         for again in (signal.SIGINT, signal.SIGTERM):

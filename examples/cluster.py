@@ -4,8 +4,8 @@
     python examples/cluster.py --nodes 30
     python examples/cluster.py --script "kill 3, wait 2, revive 3, settle"
 
-Every node is a process of its own (``minuteman members run``) on a port of the loopback. On a terminal the picture shows what the
-others hold each node to be, its links, and what has just happened; without one, a line is printed for every change.
+Every node is a process of its own (``minuteman members run``) on a port of the loopback. On a terminal the picture shows what
+the others hold each node to be, its links, and what has just happened; without one, a line is printed for every change.
 
 Keys: digits choose a node, then k kills it (as a crash would), f freezes or thaws it, l has it leave, r revives it; q quits.
 Steps of a script, apart by commas: kill N, freeze N, thaw N, leave N, revive N, wait SECONDS, and settle,

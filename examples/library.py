@@ -1,7 +1,7 @@
 """The parts of the library in one program: a VIP goes from one member of a cluster to another, which balances it.
 
-Both members are on this machine, and the table is a double in memory, so neither root nor a kernel with IPVS is needed. Type checkers pass this
-file in their strictest mode.
+Both members are on this machine, and the table is a double in memory, so neither root nor a kernel with IPVS is needed. Type
+checkers pass this file in their strictest mode.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
     sudo python examples/thin_daemon.py config.toml
 
-The file has the keys of docs/reference/configuration.md, without ``[api]`` and ``[log]``. TERM and Ctrl-C stop the daemon, and the
-kernel keeps balancing. USR2 leaves the cluster for good. HUP reads the cluster's keys again.
+The file has the keys of docs/reference/configuration.md, without ``[api]`` and ``[log]``. TERM and Ctrl-C stop the daemon, and
+the kernel keeps balancing. USR2 leaves the cluster for good. HUP reads the cluster's keys again.
 """
 
 import logging

@@ -47,8 +47,8 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.enviro
 
 LONGEST = (
     "api/web/test_browser", "csrc/test_sanitizers", "daemon/test_reloading", "docs/test_how_to", "docs/test_migration",
-    "docs/test_one_host", "examples/test_docker_example.", "kernel/test_docker_cluster", "kernel/test_doctor", "kernel/test_second_chance",
-    "kernel/test_floating_faults", "kernel/test_floating_neighbours", "packaging/test_deb",
+    "docs/test_one_host", "examples/test_docker_example.", "kernel/test_docker_cluster", "kernel/test_doctor",
+    "kernel/test_second_chance", "kernel/test_floating_faults", "kernel/test_floating_neighbours", "packaging/test_deb",
     "simulation/test_balancing", "simulation/test_scenarios", "simulation/test_thousand",
 )  # fmt: skip
 """Files that take a minute or more in a parallel run."""

@@ -1,4 +1,7 @@
-"""The HTTP client against a real server with real TLS: whom it talks to, how long, how much it reads, and what it never says."""
+"""The HTTP client against a real server with real TLS.
+
+The tests cover whom it talks to, how long, how much it reads, and what it never says.
+"""
 
 from __future__ import annotations
 

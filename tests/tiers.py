@@ -9,16 +9,17 @@ from __future__ import annotations
 import pytest
 
 SLOW = (
-    "api/test_openapi", "cli/test_keys_cluster", "cli/test_members", "cli/test_start", "cli/test_vips", "contracts/test_detectors",
-    "csrc", "docs", "host/test_looks", "host/test_packet_filter", "ipvs/test_drain_of_ended_connections", "kv/test_persistence",
-    "kv/test_trio_driver", "membership/test_trio_driver", "simulation", "_system/test_output",
+    "api/test_openapi", "cli/test_keys_cluster", "cli/test_members", "cli/test_start", "cli/test_vips",
+    "contracts/test_detectors", "csrc", "docs", "host/test_looks", "host/test_packet_filter",
+    "ipvs/test_drain_of_ended_connections", "kv/test_persistence", "kv/test_trio_driver", "membership/test_trio_driver",
+    "simulation", "_system/test_output",
 )  # fmt: skip
 """Tests of `make test` that start programs, or simulate whole clusters."""
 QUICK_LOOPS = (
-    "controller/test_change_events.", "controller/test_claim_reader.", "controller/test_event_log.", "controller/test_host_follower.",
-    "controller/test_publisher.", "controller/test_sources.", "controller/test_status_reader.",
-    "health/test_checks.", "health/test_monitor.", "sources/test_base.", "sources/test_mesos_servers.", "sources/test_push",
-    "vips/test_dns_",
+    "controller/test_change_events.", "controller/test_claim_reader.", "controller/test_event_log.",
+    "controller/test_host_follower.", "controller/test_publisher.", "controller/test_sources.",
+    "controller/test_status_reader.", "health/test_checks.", "health/test_monitor.", "sources/test_base.",
+    "sources/test_mesos_servers.", "sources/test_push", "vips/test_dns_",
 )  # fmt: skip
 """Files whose tests with the mark ``trio`` hardly wait, and so count as quick."""
 

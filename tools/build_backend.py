@@ -1,7 +1,7 @@
 """setuptools' build backend, and before a wheel is built the manual and the completion scripts that it is to contain.
 
-They are made from the commands, which takes what the commands import: hence the further requirements, for wheels only. An editable
-install, such as that of a checkout, has neither; ``make_manual.py DIRECTORY`` writes them anywhere.
+They are made from the commands, which takes what the commands import: hence the further requirements, for wheels only. An
+editable install, such as that of a checkout, has neither; ``make_manual.py DIRECTORY`` writes them anywhere.
 """
 
 from __future__ import annotations

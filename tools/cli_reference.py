@@ -17,7 +17,8 @@ import click
 ROOT: Final = Path(__file__).resolve().parents[1]
 _HEAD: Final = """# Every verb and option
 
-What `--help` says, on one page; written by `tools/cli_reference.py`. How verbs behave and their exit codes: [the command line](../cli.md).
+What `--help` says, on one page; written by `tools/cli_reference.py`. \
+How verbs behave and their exit codes: [the command line](../cli.md).
 
 ## Options of several verbs
 """

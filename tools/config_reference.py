@@ -1,7 +1,7 @@
 """Write what is known of the daemon's configuration to where people and programs read it: python tools/config_reference.py.
 
-That is docs/reference/configuration.md, docs/internals/membership-settings.md, the comments of examples/config/full.toml (its values stay),
-and the JSON Schema in the package.
+That is docs/reference/configuration.md, docs/internals/membership-settings.md, the comments of examples/config/full.toml (its
+values stay), and the JSON Schema in the package.
 With ``--check`` nothing is written, and the exit code is 1 when something is out of date.
 """
 
@@ -46,7 +46,8 @@ name = "files"
 place = "file:/etc/minuteman/vips.d"
 ```
 
-`minuteman check-config` checks the file, and with `-o json` it prints the value of every key. [`full.toml`](../../examples/config/full.toml) is an
+`minuteman check-config` checks the file, and with `-o json` it prints the value of every key. \
+[`full.toml`](../../examples/config/full.toml) is an
 example with every key, and there are [shorter examples](../../examples/config) beside it. Editors can use the
 [JSON Schema](../../pyminuteman/daemon/config.schema.json). `tools/config_reference.py` writes this page.
 
@@ -54,16 +55,21 @@ example with every key, and there are [shorter examples](../../examples/config) 
 
 Each of these overrides the ones before it:
 
-1. The file, and `conf.d/*.toml` beside it in the order of their names. The `[[source]]` and `[[policy.rule]]` tables of all files are
+1. The file, and `conf.d/*.toml` beside it in the order of their names. \
+The `[[source]]` and `[[policy.rule]]` tables of all files are
    combined. It is an error if two files set any other key.
-2. Environment variables `MINUTEMAN_SECTION_KEY`, such as `MINUTEMAN_STORE_ETCD_PREFIX`. An unknown one is an error. Separate the items of a
+2. Environment variables `MINUTEMAN_SECTION_KEY`, such as `MINUTEMAN_STORE_ETCD_PREFIX`. An unknown one is an error. \
+Separate the items of a
    list with commas, and write tags as `NAME=VALUE,NAME=VALUE`. Sources and rules can be set only in files.
 3. `--set node.name=web-1` on the command line.
 
-An error message names the file, the line and the key, and says which values are accepted. An invalid configuration changes nothing.
+An error message names the file, the line and the key, and says which values are accepted. \
+An invalid configuration changes nothing.
 
-Addresses must be IP addresses, so that the daemon never waits for DNS. Only `cluster.contacts` also accepts names. Paths must be absolute.
-Secrets go in separate files, so the configuration itself may be readable by everybody. Give a source a `token-file` instead of a password in its URL.
+Addresses must be IP addresses, so that the daemon never waits for DNS. Only `cluster.contacts` also accepts names. \
+Paths must be absolute.
+Secrets go in separate files, so the configuration itself may be readable by everybody. \
+Give a source a `token-file` instead of a password in its URL.
 
 ## Combinations that are refused
 
@@ -73,46 +79,70 @@ Secrets go in separate files, so the configuration itself may be readable by eve
 | `key_file` or `token_file` is readable by others, or a symbolic link | `chmod 600` |
 | everybody can read or write a private key, or etcd's token or password | `chmod 640` |
 | the API on TCP without token or client certificates; beyond loopback without TLS | `api.token_file`, `api.cert`, `api.key` |
-| a range of names, or a rule's `vip_networks`, contains an address of this node | another network; for a rule, add the hosts' network to `policy.denied` |
+| a range of names, or a rule's `vip_networks`, contains an address of this node | another network; \
+for a rule, add the hosts' network to `policy.denied` |
 | two of `node.bind`, `api.tcp` and `names.dns_bind` are the same | another port |
 | a `push:` source without the API | `api.socket` |
 
-The daemon only warns about names or rules in networks that are not managed, rules that never apply, ignored settings and missing files.
+The daemon only warns about names or rules in networks that are not managed, rules that never apply, ignored settings \
+and missing files.
 
 ## Reloading
 
-`minuteman reload`, `SIGHUP` or `POST /v1/reload` reload the sections that are marked "Applies on reload" below, and the key, token and
-certificate files. A reload applies either all changes or none ([details](../internals/daemon.md#reloading)), and lists the changes that need a restart.
+`minuteman reload`, `SIGHUP` or `POST /v1/reload` reload the sections that are marked "Applies on reload" below, and \
+the key, token and
+certificate files. A reload applies either all changes or none ([details](../internals/daemon.md#reloading)), and lists the \
+changes that need a restart.
 """
 
 _MEMBERSHIP_HEAD: Final = """# Membership settings
 
-This page lists the keys of `[membership]` in the daemon's [configuration file](../reference/configuration.md). They tune the protocol by which
-nodes keep track of each other. Try another `node.profile` before you change any of them. `tools/config_reference.py` writes this page.
+This page lists the keys of `[membership]` in the daemon's [configuration file](../reference/configuration.md). \
+They tune the protocol by which
+nodes keep track of each other. Try another `node.profile` before you change any of them. \
+`tools/config_reference.py` writes this page.
 """
 
 _MEMBERSHIP_POINTER: Final = """## `[membership]`
 
-This table overrides single constants of `node.profile`, and is rarely needed. [Membership settings](../internals/membership-settings.md) lists its keys.
+This table overrides single constants of `node.profile`, and is rarely needed. \
+[Membership settings](../internals/membership-settings.md) lists its keys.
 """
 
 _SECTIONS: Final[Mapping[str, str]] = {
     "node": "",
-    "membership": "These keys override constants of `node.profile`, and are rarely needed. Use the same values on all nodes. The defaults are those of the profile `lan`. "
-    "See [membership](../internals/membership.md).",
+    "membership": (
+        "These keys override constants of `node.profile`, and are rarely needed. Use the same values on all nodes. "
+        "The defaults are those of the profile `lan`. See [membership](../internals/membership.md)."
+    ),
     "cluster": "",
     "store": "How nodes share their VIPs. See [the store](../internals/store.md) and [etcd](../etcd-store.md).",
     "store.etcd": "How to connect to etcd. This table is ignored unless `store.engine` is `etcd`.",
-    "store.limits": "The store's size limits, which must be the same on all nodes. When a limit is reached, the node reports it and keeps the existing entries.",
-    "source": "Where VIPs come from. You may have any number of sources, and their VIPs are merged. See [sources](../sources/README.md).",
-    "source.health": "The health checks of one source's backends. Put this table after its `[[source]]`. The defaults are the values of `[health]`.",
+    "store.limits": (
+        "The store's size limits, which must be the same on all nodes. "
+        "When a limit is reached, the node reports it and keeps the existing entries."
+    ),
+    "source": (
+        "Where VIPs come from. You may have any number of sources, and their VIPs are merged. "
+        "See [sources](../sources/README.md)."
+    ),
+    "source.health": (
+        "The health checks of one source's backends. Put this table after its `[[source]]`. "
+        "The defaults are the values of `[health]`."
+    ),
     "policy": "Which sources may define which VIPs. See [policy](../policy.md).",
-    "policy.rule": "The first rule that matches a VIP's source and principal applies. If none matches, the VIP is refused, so `rule = []` refuses all VIPs. "
-    "If you write no rules, one rule with the defaults below applies, and sources that operators write, such as files, may use any managed address.",
+    "policy.rule": (
+        "The first rule that matches a VIP's source and principal applies. If none matches, the VIP is refused, so `rule = []` "
+        "refuses all VIPs. If you write no rules, one rule with the defaults below applies, and sources that operators write, "
+        "such as files, may use any managed address."
+    ),
     "names": "",
     "ipvs": "",
     "health": "How this node checks backends, unless their VIP or their source overrides it. See [health](../health.md).",
-    "host": "What the daemon sets up on the host. `minuteman doctor --fix` makes the same changes. See [host set-up](../doctor.md#what-set-up-does).",
+    "host": (
+        "What the daemon sets up on the host. `minuteman doctor --fix` makes the same changes. "
+        "See [host set-up](../doctor.md#what-set-up-does)."
+    ),
     "namespaces": "",
     "api": "Who may query and control the daemon. See [API](api.md).",
     "log": "",
@@ -123,14 +153,20 @@ _BRIEF: Final[Mapping[str, str]] = {
     "membership.active_view_size": "How many neighbours a node keeps links to.",
     "membership.passive_view_size": "How many spare contacts a node remembers. It must be at least `active_view_size`.",
     "membership.active_random_walk_length": "How many hops a join request travels before it results in a link.",
-    "membership.passive_random_walk_length": "How many hops are left when the joining node is also recorded as a spare contact.",
+    "membership.passive_random_walk_length": (
+        "How many hops are left when the joining node is also recorded as a spare contact."
+    ),
     "membership.shuffle_active_size": "How many neighbours a node lists in a shuffle, the periodic exchange of contacts.",
     "membership.shuffle_passive_size": "How many spare contacts a node lists in a shuffle.",
     "membership.shuffle_time_to_live": "How many hops a shuffle travels.",
     "membership.shuffle_interval_seconds": "The mean time between two shuffles.",
-    "membership.join_timeout_seconds": "How long to wait for a contact before trying the next. Keep it above the longest round trip.",
+    "membership.join_timeout_seconds": (
+        "How long to wait for a contact before trying the next. Keep it above the longest round trip."
+    ),
     "membership.join_rate_per_second": "How many joins a node accepts once it has all its links. It redirects the rest.",
-    "membership.neighbor_timeout_seconds": "How long a node has to answer a request to become a neighbour. Keep it above the longest round trip.",
+    "membership.neighbor_timeout_seconds": (
+        "How long a node has to answer a request to become a neighbour. Keep it above the longest round trip."
+    ),
     "membership.neighbor_retry_seconds": "The first pause between searches for a neighbour. It doubles each time.",
     "membership.neighbor_retry_max_seconds": "The longest pause between searches for a neighbour.",
     "membership.heartbeat_interval_seconds": "The mean time between heartbeats to a neighbour.",
@@ -139,18 +175,28 @@ _BRIEF: Final[Mapping[str, str]] = {
     "membership.timeout_max_seconds": "The longest timeout for an answer, unless the node's own stalls extend it.",
     "membership.round_trip_window": "How many round-trip times are remembered for each neighbour.",
     "membership.indirect_probes": "How many other members are asked to probe a silent neighbour.",
-    "membership.direct_failure_seconds": "How long a neighbour may answer only through other members before its link is dropped.",
-    "membership.local_health_max": "The highest score that a node gives its own stalls. It multiplies its timeouts by the score plus one.",
+    "membership.direct_failure_seconds": (
+        "How long a neighbour may answer only through other members before its link is dropped."
+    ),
+    "membership.local_health_max": (
+        "The highest score that a node gives its own stalls. It multiplies its timeouts by the score plus one."
+    ),
     "membership.timeout_stretched_max_seconds": "The longest timeout after that multiplication.",
-    "membership.stall_seconds": "If a timer is this late, the node assumes that it was stalled itself, and extends its deadlines.",
+    "membership.stall_seconds": (
+        "If a timer is this late, the node assumes that it was stalled itself, and extends its deadlines."
+    ),
     "membership.orphan_grace_seconds": "How long an unreachable member counts as alive if no node reports it as failed.",
-    "membership.down_after_seconds": "How long a member is suspect before it is down. Set it above the longest freeze that you want to tolerate.",
+    "membership.down_after_seconds": (
+        "How long a member is suspect before it is down. Set it above the longest freeze that you want to tolerate."
+    ),
     "membership.forget_after_seconds": "How long an unreachable member is remembered and retried.",
     "membership.heal_interval_seconds": "The base pause between attempts to reach an unreachable member.",
     "membership.gossip_batch_seconds": "How long a change waits so that it can share a datagram with others.",
     "membership.gossip_urgent_seconds": "The same delay for reports of a failure.",
     "membership.repair_after_seconds": "How long the member tables of two neighbours may differ before they are compared.",
-    "membership.multicast_announce_seconds": "How long a node waits before it announces a packet to neighbours that it was not sent to.",
+    "membership.multicast_announce_seconds": (
+        "How long a node waits before it announces a packet to neighbours that it was not sent to."
+    ),
     "membership.multicast_request_seconds": "How long a node waits for an announced packet before it requests it.",
     "membership.multicast_keep_seconds": "How long packets are kept for nodes that missed them.",
     "membership.multicast_keep_bytes": "The total size of the packets that are kept. The oldest are dropped first.",
@@ -209,7 +255,10 @@ def texts() -> dict[str, str]:
 
 
 def brief(name: str, text: str) -> str:
-    """For the table, which has a column for what is accepted; of membership's constants a few words: the example has all of it."""
+    """For the table, which has a column for what is accepted.
+
+    Of membership's constants it gives a few words: the example has all of it.
+    """
     if name.startswith("source.health."):
         return "See `[health]`."
     said = r"[\d.,]+ to [\d.,]*\d"

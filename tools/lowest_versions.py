@@ -1,4 +1,7 @@
-"""Print pip's constraints for the lowest versions that pyproject.toml promises to work with: python tools/lowest_versions.py > FILE."""
+"""Print pip's constraints for the lowest versions that pyproject.toml promises to work with.
+
+Usage: python tools/lowest_versions.py > FILE
+"""
 
 from __future__ import annotations
 

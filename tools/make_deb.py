@@ -1,8 +1,8 @@
 """Writes a Debian package with the daemon, everything that it needs of PyPI, its units and its manual.
 
-The wheel is that of this project, linked with Debian's own libraries. The package runs with Debian's python3, of any release that has one of
-``PYTHONS``; what it needs of PyPI is in /usr/lib/minuteman and in nobody else's way. Nothing is started at installation: there is no
-configuration yet.
+The wheel is that of this project, linked with Debian's own libraries. The package runs with Debian's python3, of any release
+that has one of ``PYTHONS``; what it needs of PyPI is in /usr/lib/minuteman and in nobody else's way. Nothing is started at
+installation: there is no configuration yet.
 """
 
 from __future__ import annotations
@@ -130,7 +130,10 @@ def build(wheel: Path, directory: Path) -> Path:
 
 
 def _install(wheel: Path, target: Path) -> None:
-    """The wheel with the daemon's extra, and what that needs under any of ``PYTHONS``: pip goes by the one that it runs with."""
+    """The wheel with the daemon's extra, and what that needs under any of ``PYTHONS``.
+
+    pip goes by the one that it runs with.
+    """
     wanted = [f"pyminuteman[daemon] @ {wheel.as_uri()}"]
     while wanted:
         _pip("install", "--no-compile", f"--target={target}", f"--python-version={PYTHONS[0]}", *wanted)

@@ -1,6 +1,7 @@
 """Writes a release: the source distribution, a wheel that carries the libraries it is linked with, and the Debian package.
 
-The wheel runs on every Linux of this machine's architecture whose C library is not older than this one's ABI; its name says which.
+The wheel runs on every Linux of this machine's architecture whose C library is not older than this one's ABI; its name says
+which.
 """
 
 from __future__ import annotations

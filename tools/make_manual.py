@@ -1,8 +1,8 @@
 """Writes what a wheel ships beside the package: man pages and completion for shells.
 
-Pages of section 1 are made from the commands themselves, a page a group, so they cannot lag behind; those of sections 5 and 8 are
-written by hand, in docs/man. Completion scripts are click's own: they ask the command. ``tools/build_backend.py`` calls this when a
-wheel is built.
+Pages of section 1 are made from the commands themselves, a page a group, so they cannot lag behind; those of sections 5 and 8
+are written by hand, in docs/man. Completion scripts are click's own: they ask the command. ``tools/build_backend.py`` calls
+this when a wheel is built.
 """
 
 from __future__ import annotations

@@ -12,7 +12,8 @@ from pyminuteman.api.traffic_metrics import BACKENDS, LATENCY, OUTCOMES, SERVICE
 
 HEAD = """# Metrics
 
-`GET /metrics` answers in Prometheus's text format, or in OpenMetrics where the client asks for it. Prometheus scrapes the API on TCP
+`GET /metrics` answers in Prometheus's text format, or in OpenMetrics where the client asks for it. \
+Prometheus scrapes the API on TCP
 (`api.tcp`) with a token that may only read ([API](api.md#access)):
 
   ```yaml
@@ -22,7 +23,8 @@ HEAD = """# Metrics
       static_configs: [{targets: ["127.0.0.1:61421"]}]
   ```
 
-Dashboard: `contrib/grafana/minuteman.json`. Alert rules: `contrib/prometheus/minuteman.rules.yml`, [explained](../operations.md). Set
+Dashboard: `contrib/grafana/minuteman.json`. Alert rules: `contrib/prometheus/minuteman.rules.yml`, \
+[explained](../operations.md). Set
 an objective for `minuteman_programming_duration_seconds`.
 
 - Counters start at zero with the daemon; those of traffic with the kernel's row.

@@ -51,7 +51,8 @@ def is_annotation(node: NodeOrLeaf) -> bool:
 def sample(package: str, count: int, seed: int) -> list[MutationSpec]:
     """Draw mutants at different places of a package. A larger sample of the same seed begins with the smaller one.
 
-    Each place is equally likely. Otherwise arithmetic would fill the sample, because a `+` has eleven mutants and an `and` has one.
+    Each place is equally likely. Otherwise arithmetic would fill the sample, because a `+` has eleven mutants and an `and` has
+    one.
     """
     rng = Random(f"{seed} {package}")  # noqa: S311 - no secret
     classes = {name: plugins.get_operator(name) for name in sorted(plugins.operator_names())}

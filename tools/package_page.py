@@ -1,7 +1,7 @@
 """What an installed package says of the project: its description, and where the project is.
 
-The description is the README without its pictures and relative links, which lead nowhere outside the repository. The address is that of the
-repository that the package is built from.
+The description is the README without its pictures and relative links, which lead nowhere outside the repository. The address is
+that of the repository that the package is built from.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ def description(readme: str) -> str:
 
 
 def links(remote: str) -> dict[str, str]:
-    """Labelled addresses, from the address that git fetches from: none where that is no web server's, and never a password of it."""
+    """Labelled addresses, from the address that git fetches from.
+
+    There are none where that is no web server's, and never a password of it.
+    """
     if found := re.fullmatch(r"(?:ssh://)?git@([\w.-]+)[:/](.+)", remote):
         host, path = found.groups()
     else:

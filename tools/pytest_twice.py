@@ -1,7 +1,7 @@
 """Runs pytest with the given arguments, and then each test that failed once more, alone. Prints both outcomes of each.
 
-A test that passes alone was probably starved by its neighbours, and does not fail the run. It still deserves a look: the product
-may be at fault.
+A test that passes alone was probably starved by its neighbours, and does not fail the run. It still deserves a look: the
+product may be at fault.
 """
 
 from __future__ import annotations

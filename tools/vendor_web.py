@@ -1,8 +1,8 @@
 """What the web page has of others, fetched anew: python tools/vendor_web.py. Needs npm; nothing else ever does.
 
-The four packages of d3's force layout are bundled into one minified ES module, for their own modules name each other in a way that
-browsers understand only with an import map, and an import map would be an inline script. Only what the page calls is in it.
-`vendor.json` records versions, licences, sources and hashes; a test compares them with the files.
+The four packages of d3's force layout are bundled into one minified ES module, for their own modules name each other in a way
+that browsers understand only with an import map, and an import map would be an inline script. Only what the page calls is in
+it. `vendor.json` records versions, licences, sources and hashes; a test compares them with the files.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Writes the settings of ``pyminuteman/vips/settings.py`` into the JSON schema of VIP files. The rest of it is edited by hand."""
+"""Writes the settings of ``pyminuteman/vips/settings.py`` into the JSON schema of VIP files.
+
+The rest of it is edited by hand.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The measurement, in a guest whose clock counts instructions: `python -m benchmarks.datapath.inside ROUNDS LANE...` prints JSON."""
+"""The measurement, in a guest whose clock counts instructions.
+
+`python -m benchmarks.datapath.inside ROUNDS LANE...` prints JSON.
+"""
 
 from __future__ import annotations
 

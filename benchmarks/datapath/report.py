@@ -64,9 +64,9 @@ def markdown(data: Mapping[str, Any]) -> str:
     versions = ", ".join(f"{what} {version}" for what, version in data["versions"].items())
     variant = data["rules"].get("iptables-retry")
     about = (
-        f"Medians of {data['rounds']} rounds, with the quartiles in brackets. Each figure includes the client, the server and the kernel "
-        f"of both. {measured_on(data['machine'])}; in QEMU with one emulated processor: {versions}{f', {variant}' if variant else ''}. "
-        f"{data['seconds_in_all'] / 60:.1f} minutes in all."
+        f"Medians of {data['rounds']} rounds, with the quartiles in brackets. Each figure includes the client, the server and "
+        f"the kernel of both. {measured_on(data['machine'])}; in QEMU with one emulated processor: "
+        f"{versions}{f', {variant}' if variant else ''}. {data['seconds_in_all'] / 60:.1f} minutes in all."
     )
     return "\n\n".join([*(of_load(LOADS[load].title, samples) for load, samples in data["samples"].items()), about]) + "\n"
 

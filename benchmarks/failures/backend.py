@@ -77,7 +77,10 @@ class Backend:
 
 
 class LimitedBackend(Backend):
-    """Accepts at a fixed pace on each port, with a short queue. The clients keep their rate, so a slower pace is a higher load."""
+    """Accepts at a fixed pace on each port, with a short queue.
+
+    The clients keep their rate, so a slower pace is a higher load.
+    """
 
     def __init__(self, ports: Iterable[int]) -> None:
         self._load = USUAL_LOAD

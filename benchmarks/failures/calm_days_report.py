@@ -54,9 +54,9 @@ def comparison(rows: Mapping[str, Row]) -> str:
 def markdown(data: Mapping[str, Any]) -> str:
     rows = data["scenarios"]
     legend = (
-        f"Each lane opens {REQUESTS_PER_SECOND} connections a second. A request fails on an error or after {PATIENCE_SECONDS:g} s. "
-        "The figures in brackets say how many of the failed requests were refused, and how many were cut. "
-        "A held connection that was cut counts as one failed request. Each row is one run."
+        f"Each lane opens {REQUESTS_PER_SECOND} connections a second. A request fails on an error or after "
+        f"{PATIENCE_SECONDS:g} s. The figures in brackets say how many of the failed requests were refused, "
+        "and how many were cut. A held connection that was cut counts as one failed request. Each row is one run."
     )
     warnings = [f"**{doubt}**" for doubt in doubts(rows, CALM_LANES)]
     return "\n\n".join([overview(rows), legend, comparison(rows), *warnings, details(rows, CALM_LANES), *origins(rows)]) + "\n"

@@ -1,4 +1,7 @@
-"""One fault of a floating address's holder, in a guest: `python -m benchmarks.failures.floating FAULT` prints its figures as JSON."""
+"""One fault of a floating address's holder, in a guest.
+
+`python -m benchmarks.failures.floating FAULT` prints its figures as JSON.
+"""
 
 from __future__ import annotations
 

@@ -72,8 +72,8 @@ def warnings(rows: Mapping[str, Row]) -> list[str]:
 def markdown(data: Mapping[str, Any]) -> str:
     rows = data["scenarios"]
     legend = (
-        f"Each lane's client opens {REQUESTS_PER_SECOND} connections a second, so {1 / REQUESTS_PER_SECOND:g} s is the least that it can measure. "
-        f"A connection fails on an error or after {PATIENCE_SECONDS:g} s. Each row is one run."
+        f"Each lane's client opens {REQUESTS_PER_SECOND} connections a second, so {1 / REQUESTS_PER_SECOND:g} s is the least "
+        f"that it can measure. A connection fails on an error or after {PATIENCE_SECONDS:g} s. Each row is one run."
     )
     return (
         "\n\n".join([overview(rows), legend, *(f"**{doubt}**" for doubt in warnings(rows)), details(rows), *origins(rows)])
@@ -85,8 +85,8 @@ def short(data: Mapping[str, Any]) -> str:
     row = data["scenarios"][_HEADLINE]
     ours, usual, tuned = (cell(row["lanes"][lane]) for lane in FLOATING_LANES)
     return (
-        f"**The holder of a floating address dies.** An outside client gets no new connection for {ours}. With keepalived it is {usual} by "
-        f"default, but only {tuned} when tuned ([results](benchmarks/failures/results/floating.md)).\n"
+        f"**The holder of a floating address dies.** An outside client gets no new connection for {ours}. With keepalived it "
+        f"is {usual} by default, but only {tuned} when tuned ([results](benchmarks/failures/results/floating.md)).\n"
     )
 
 

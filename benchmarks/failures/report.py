@@ -122,8 +122,10 @@ def origins(rows: Mapping[str, Row]) -> list[str]:
 def markdown(data: Mapping[str, Any]) -> str:
     rows = data["scenarios"]
     legend = (
-        f"Each lane opens {REQUESTS_PER_SECOND} connections a second. A request fails on an error or after {PATIENCE_SECONDS:g} s, and is slow "
-        f'if it succeeds after more than {SLOW_SECONDS:g} s. "To the end" means that requests still failed in the last {LAST_SECONDS:g} s. '
+        f"Each lane opens {REQUESTS_PER_SECOND} connections a second. "
+        f"A request fails on an error or after {PATIENCE_SECONDS:g} s, and is slow "
+        f"if it succeeds after more than {SLOW_SECONDS:g} s. "
+        f'"To the end" means that requests still failed in the last {LAST_SECONDS:g} s. '
         "A dash marks a lane that did not take part. Each row is one run."
     )
     parts = [overview(rows.values()), legend, *slowest_answers(rows.values())]

@@ -55,7 +55,10 @@ def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, An
 
 
 def outage(requests: Sequence[Request], fault: float, end: float) -> float:
-    """The longest time between two answers, from the last one before the fault. If they never resume, it lasts until the end."""
+    """The longest time between two answers, from the last one before the fault.
+
+    If they never resume, it lasts until the end.
+    """
     answers = sorted(request.ended for request in requests if not request.error)
     first = max((at for at in answers if at <= fault), default=fault)
     times = [first, *(at for at in answers if fault < at < end), end]

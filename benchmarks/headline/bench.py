@@ -1,4 +1,7 @@
-"""One run of the experiment: daemons on this machine, each in a network namespace of its own, and their kernels' tables in a guest."""
+"""One run of the experiment.
+
+The daemons are on this machine, each in a network namespace of its own, and their kernels' tables are in a guest.
+"""
 
 from __future__ import annotations
 
@@ -81,8 +84,9 @@ class Bench:
     def start(self) -> float:
         """Start every daemon and wait until every kernel has every task; how long that took.
 
-        Tasks come in rounds, as those come that a cluster's scheduler deals out: so neighbours in a kernel's list of destinations, which is
-        in the order of their coming, are on different nodes. Whoever asks the list in turn meets some of the dead at any moment.
+        Tasks come in rounds, as those come that a cluster's scheduler deals out: so neighbours in a kernel's list of
+        destinations, which is in the order of their coming, are on different nodes. Whoever asks the list in turn meets some of
+        the dead at any moment.
         """
         began = time.perf_counter()
         tester = self.experiment.tester
@@ -157,7 +161,9 @@ class Bench:
         return found | {"daemons": costs.summary(used, seconds, sizes)}
 
     def changes(self) -> dict[str, list[float | None]]:
-        """How soon the last kernel has a task, and a VIP, that is new in a node's source: seconds from before its file was replaced.
+        """How soon the last kernel has a task, and a VIP, that is new in a node's source.
+
+        The times are seconds from before its file was replaced.
 
         None where that did not come about within :data:`CHANGE_SECONDS`.
         """

@@ -1,11 +1,11 @@
 """The testing node's clients: requests at set times, each on a connection of its own.
 
-``python -m benchmarks.headline.client EXPERIMENT`` (JSON) waits until the VIP answers, prints ``ready``, and begins when it reads a line.
-At the end it prints one line of JSON: when it began (CLOCK_REALTIME) and a row for each request.
+``python -m benchmarks.headline.client EXPERIMENT`` (JSON) waits until the VIP answers, prints ``ready``, and begins when it
+reads a line. At the end it prints one line of JSON: when it began (CLOCK_REALTIME) and a row for each request.
 
-One thread and one selector stand for all schedules. A request begins when its time has come, whatever became of those before it (an open
-loop): one that hangs holds up nobody, so none is left out where they are slowest. Times are counted from when a request was meant to begin;
-when it really did is in the row, too.
+One thread and one selector stand for all schedules. A request begins when its time has come, whatever became of those before it
+(an open loop): one that hangs holds up nobody, so none is left out where they are slowest. Times are counted from when a
+request was meant to begin; when it really did is in the row, too.
 """
 
 from __future__ import annotations

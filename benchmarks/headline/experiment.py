@@ -7,7 +7,10 @@ from dataclasses import asdict, dataclass
 from typing import Any, Literal, Self
 
 Form = Literal["daemons", "static"]
-"""``daemons``: as it is. ``static``: the same tables, but every daemon is killed before the requests begin, and nobody repairs them."""
+"""``daemons``: as it is.
+
+``static``: the same tables, but every daemon is killed before the requests begin, and nobody repairs them.
+"""
 
 VIP = "11.0.0.1"
 PORT = 80
@@ -28,8 +31,8 @@ class Experiment:
         panic_seconds: When the nodes panic, after the first request.
         seconds: For which requests begin.
         patience_seconds: A request is given up so long after its begin.
-        calm_seconds: For which nothing is done after the start, and before the requests: what comes once, when a cluster begins, is over
-            by then, and daemons allow for round trips as they were in the last six seconds.
+        calm_seconds: For which nothing is done after the start, and before the requests: what comes once, when a cluster
+            begins, is over by then, and daemons allow for round trips as they were in the last six seconds.
         rest_seconds: For which the cluster at rest is measured.
         changes: How often a task, and how often a VIP, is added at a source before the panic.
         dead_share: How many of the nodes panic.

@@ -1,8 +1,8 @@
 """The guest's part of a run: an IPVS table for each daemon, the backends, and the clients.
 
-``python -m benchmarks.headline.guest EXPERIMENT`` (JSON) says on standard output which kernel it is, once all is there, and takes one
-connection. It goes on at each line that comes there, and answers with one of JSON: the clients start; they begin; the nodes that the line
-names panic; what became of the requests.
+``python -m benchmarks.headline.guest EXPERIMENT`` (JSON) says on standard output which kernel it is, once all is there, and
+takes one connection. It goes on at each line that comes there, and answers with one of JSON: the clients start; they begin; the
+nodes that the line names panic; what became of the requests.
 """
 
 from __future__ import annotations

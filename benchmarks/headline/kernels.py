@@ -79,7 +79,7 @@ class Casualties:
         self._alive = alive
 
     def __call__(self, table: Snapshot) -> tuple[int, int, int]:
-        """How many rows of the dead have a weight, how many there are, and how many of the others have none or are not there."""
+        """How many rows of the dead have a weight, how many there are, and how many of the others have none or are missing."""
         rows = [row for destinations in table.values() for row in destinations]
         dead = [row.weight for row in rows if row.address in self._dead]
         working = sum(row.weight > 0 for row in rows if row.address not in self._dead)

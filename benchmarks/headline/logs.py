@@ -75,7 +75,9 @@ def told_of(lines: Iterable[Line], kind: str) -> dict[str, float]:
 
 
 def what_was_told(logs: Mapping[int, list[Line]], dead: AbstractSet[str], panic: float) -> dict[str, Any]:
-    """When each survivor's daemon held the last of the dead for suspect, and for down; and how often any held a live node for that.
+    """When each survivor's daemon held the last of the dead for suspect, and for down.
+
+    It also counts how often any held a live node for that.
 
     In seconds after the panic, by the daemons' own logs: so much of the time until a kernel is repaired is detection.
     """

@@ -21,7 +21,9 @@ TICKS_MS = {0.1: "0.1 ms", 1: "1 ms", 10: "10 ms", 100: "0.1 s", 1000: "1 s", 10
 
 
 def draw(data: dict[str, Any], path: Path) -> None:
-    """Write the picture as SVG, with a ground of its own, so that it can be read on a dark page too; equal results give equal bytes.
+    """Write the picture as SVG, with a ground of its own, so that it can be read on a dark page too.
+
+    Equal results give equal bytes.
 
     Nothing is drawn where no run has its requests.
     """
@@ -40,7 +42,10 @@ def draw(data: dict[str, Any], path: Path) -> None:
     rows[-1, 0].set_xlabel("scheduled start of the request, in seconds after the crash")
     experiment = next(iter(runs.values()))["experiment"]
     dead = len(next(iter(runs.values()))["dead"])
-    title = f"{dead} of {experiment['nodes']} nodes crash; {experiment['tasks']:,} tasks behind one VIP ({experiment['scheduler']}), a connection for each request"
+    title = (
+        f"{dead} of {experiment['nodes']} nodes crash; "
+        f"{experiment['tasks']:,} tasks behind one VIP ({experiment['scheduler']}), a connection for each request"
+    )
     figure.suptitle(title, x=0.012, ha="left", fontsize=10, fontweight="bold")
     handles, labels = rows[0, 0].get_legend_handles_labels()
     figure.legend(

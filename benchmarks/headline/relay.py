@@ -2,8 +2,8 @@
 
 ``python -m benchmarks.headline.relay MODULE WORD...`` is ``python -m MODULE WORD...``, but for whose IPVS is programmed.
 
-Netlink does not leave a kernel, but its datagrams mean the same to whoever hands them over. Whose namespace it is the guest knows by
-the address that they come from.
+Netlink does not leave a kernel, but its datagrams mean the same to whoever hands them over. Whose namespace it is the guest
+knows by the address that they come from.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ FAMILY_ID = 1
 def serve(namespaces: Mapping[str, str], port: int = PORT) -> NoReturn:
     """In the guest: hand what comes to the kernel, and back what it says.
 
-    IPVS has carried a datagram out, and answered it, when send() returns; the rest of a dump is made while its beginning is received.
+    IPVS has carried a datagram out, and answered it, when send() returns; the rest of a dump is made while its beginning is
+    received.
 
     Args:
         namespaces: Their paths, by the address of the daemon each is for.

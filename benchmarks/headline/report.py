@@ -1,7 +1,7 @@
 """The figures of a run as markdown: printed, written to results/, and summed up between markers in the project's README.
 
-``python -m benchmarks.headline.report --save`` writes them again from ``results/headline.json``, so that the words can change without
-measuring again.
+``python -m benchmarks.headline.report --save`` writes them again from ``results/headline.json``, so that the words can change
+without measuring again.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from benchmarks.tables import number, report, table, write_page  # noqa: E402
 MARKS = ("<!-- headline figures -->", "<!-- /headline figures -->")
 RESULTS = HERE / "results"
 PREDECESSOR = (
-    "The predecessor ran this experiment on 40 physical nodes with 1,000 tasks (Minuteman's README, 2016). A testing node sent 10 requests "
-    "a second from each of 10 threads, and 12.5 % of the nodes crashed after 5 s. It published latency plots but no table. It reported that "
-    "failures were detected in less than a second, or in up to 30 s when many nodes failed at once. A new task took up to 11 s, because the "
-    "Mesos master was polled."
+    "The predecessor ran this experiment on 40 physical nodes with 1,000 tasks (Minuteman's README, 2016). A testing node sent "
+    "10 requests a second from each of 10 threads, and 12.5 % of the nodes crashed after 5 s. It published latency plots but "
+    "no table. It reported that failures were detected in less than a second, or in up to 30 s when many nodes failed at once. "
+    "A new task took up to 11 s, because the Mesos master was polled."
 )
 FULL_PERCENT = 40.0
 """Busier than this at rest, a processor is late for a failure, when all of its daemons have work to do at the same time."""
@@ -183,12 +183,15 @@ def limit(data: Mapping[str, Any]) -> str:
         (nodes, fmean(run["rest"]["busy_percent"] for run in of_form(dict(data), "daemons", nodes))) for nodes in measured(data)
     ]
     shares = ", ".join(f"{number(percent)} % busy with {nodes} nodes" for nodes, percent in busy)
-    text = f"All nodes share the {data['machine']['cpus']} processors of one machine. Before any request is sent, the processors are {shares}."
+    text = (
+        f"All nodes share the {data['machine']['cpus']} processors of one machine. "
+        f"Before any request is sent, the processors are {shares}."
+    )
     full = [nodes for nodes, percent in busy if percent > FULL_PERCENT]
     if full:
         text += (
-            f" With {', '.join(map(str, full))} nodes, daemons wait for a processor after the crash, so these figures are worse than "
-            "they would be on separate hosts."
+            f" With {', '.join(map(str, full))} nodes, daemons wait for a processor after the crash, "
+            "so these figures are worse than they would be on separate hosts."
         )
     return text
 
@@ -207,8 +210,8 @@ def front_page(data: Mapping[str, Any]) -> str:
     failed, count = (sum(run["answers"][key] for run in runs) for key in ("failed", "count"))
     weightless = repair(runs).weightless
     return (
-        f"**{len(runs[0]['dead'])} of {nodes} hosts die under load.** {failed:,} of {count:,} requests fail. All other hosts stop sending "
-        f"connections to them after {number(median(weightless))} s (median; worst {number(max(weightless))} s; "
+        f"**{len(runs[0]['dead'])} of {nodes} hosts die under load.** {failed:,} of {count:,} requests fail. All other hosts "
+        f"stop sending connections to them after {number(median(weightless))} s (median; worst {number(max(weightless))} s; "
         "[results](benchmarks/headline/results/headline.md)).\n"
     )
 

@@ -1,7 +1,8 @@
 """The predecessor's headline experiment: an eighth of the nodes crash while clients send requests to a VIP.
 
-The daemons and IPVS are real. Each daemon runs in its own network namespace on this machine, and the IPVS tables are in a user-mode-linux
-guest. README.md describes the method. The benchmark needs root and takes a quarter of an hour, or a few minutes with ``--quick``.
+The daemons and IPVS are real. Each daemon runs in its own network namespace on this machine, and the IPVS tables are in a
+user-mode-linux guest. README.md describes the method. The benchmark needs root and takes a quarter of an hour, or a few minutes
+with ``--quick``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """On the kernel that is measured: an API server with many Services, and who fills IPVS from it, one after the other.
 
-``python -m benchmarks.kubernetes.inside`` takes a :class:`Plan` as JSON in its one argument, prints a line of JSON for each life of a program on
-standard output, and what it is doing on standard error.
+``python -m benchmarks.kubernetes.inside`` takes a :class:`Plan` as JSON in its one argument, prints a line of JSON for each
+life of a program on standard output, and what it is doing on standard error.
 """
 
 from __future__ import annotations
@@ -141,7 +141,10 @@ def settle() -> None:
 
 
 def clear(directory: Path) -> None:
-    """An empty table, and nothing of kube-proxy's: its own ``--cleanup`` leaves sets that rules still name, and the next start is shorter by those."""
+    """An empty table, and nothing of kube-proxy's.
+
+    Its own ``--cleanup`` leaves sets that rules still name, and the next start is shorter by those.
+    """
     rules = [f"iptables -t {table} {word}" for word in ("-F", "-X") for table in ("nat", "filter")]
     words = ["set -e", *rules, "ipset destroy", "ip link delete kube-ipvs0 2>/dev/null || true"]
     subprocess.run(["sh", "-c", "; ".join(words)], env=environment(directory), check=True)

@@ -54,10 +54,12 @@ def markdown(data: Mapping[str, Any]) -> str:
     heading += ["of which waiting for the API server, ms", "processes started per change"]
     busy = " **The machine was busy with other things meanwhile: the figures are too high.**" if is_busy(data) else ""
     about = (
-        f"{plan['services']:,} Services with {plan['endpoints']} endpoints each; {plan['rounds']} start{'s' if plan['rounds'] > 1 else ''} and "
-        f"{plan['rounds'] * plan['changes']} changes of each. {measured_on(data['machine'])}; Kubernetes {data['kubernetes']}, and IPVS of Linux "
-        f"{data['release']}, in one user-mode-linux guest with one processor, where a system call costs {number(data['system_call_us'])} us. Load "
-        f"of the machine before {data['load_before']}, after {data['load_after']}; {data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"
+        f"{plan['services']:,} Services with {plan['endpoints']} endpoints each; "
+        f"{plan['rounds']} start{'s' if plan['rounds'] > 1 else ''} and {plan['rounds'] * plan['changes']} changes of each. "
+        f"{measured_on(data['machine'])}; Kubernetes {data['kubernetes']}, and IPVS of Linux {data['release']}, in one "
+        f"user-mode-linux guest with one processor, where a system call costs {number(data['system_call_us'])} us. Load of the "
+        f"machine before {data['load_before']}, after {data['load_after']}; "
+        f"{data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"
     )
     return f"{table(heading, rows)}\n\n{about}\n"
 

@@ -1,7 +1,7 @@
 """Reads what all the nodes print, as it comes, and says when.
 
-A thread of its own at nice -10: a line that waits to be read while other processes compute would make a peer look slow whose lines
-carry no time of their own.
+A thread of its own at nice -10: a line that waits to be read while other processes compute would make a peer look slow whose
+lines carry no time of their own.
 """
 
 from __future__ import annotations

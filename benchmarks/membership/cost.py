@@ -24,9 +24,9 @@ _QUIET_SECONDS = 3.0  # after the views are complete, before the rest is measure
 def cold_start(cluster: Cluster, progress: Progress) -> Record:
     """Start all the nodes, one after the other as fast as can be, and wait until every view is complete.
 
-    Two figures: from before the first process was started, which has the start of forty processes in it, on as many processors as
-    there are; and from when the last node said that it is up, which is what the protocol itself takes. False alarms are counted for
-    a few seconds more, because a node may be marked down just after the views were first complete.
+    Two figures: from before the first process was started, which has the start of forty processes in it, on as many processors
+    as there are; and from when the last node said that it is up, which is what the protocol itself takes. False alarms are
+    counted for a few seconds more, because a node may be marked down just after the views were first complete.
     """
     nodes = range(cluster.size)
     before = cluster.namespaces.counters()
@@ -58,7 +58,10 @@ def cold_start(cluster: Cluster, progress: Progress) -> Record:
 
 
 def join_at_once(cluster: Cluster, progress: Progress) -> Record:
-    """All nodes run, and wait for the contact; then it comes. What the start of forty processes hides: thirty-nine join at once."""
+    """All nodes run, and wait for the contact; then it comes.
+
+    This shows what the start of forty processes hides: thirty-nine join at once.
+    """
     others = set(range(cluster.size)) - {CONTACT}
     cluster.start(others)
     cluster.wait_until(lambda: cluster.running_since_ns() is not None, _COLD_START_SECONDS)

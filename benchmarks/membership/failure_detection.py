@@ -1,8 +1,8 @@
 """How soon does every survivor know that nodes have died?
 
-Five of forty fall silent at one moment, as in a kernel panic: their links go down, then their processes are killed. Each survivor's
-first word on each victim is timed from the moment before the first link went down. Then the victims start again, every view becomes
-complete, one to three seconds pass, and the next five die. Victims are random; the contact is none.
+Five of forty fall silent at one moment, as in a kernel panic: their links go down, then their processes are killed. Each
+survivor's first word on each victim is timed from the moment before the first link went down. Then the victims start again,
+every view becomes complete, one to three seconds pass, and the next five die. Victims are random; the contact is none.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Whom do they hold for dead that is alive?
 
-Everything that makes a live node look dead for a while: other work on its processors, a process that stands still, lost packets,
-deaths elsewhere in quick succession, the death of all neighbours at once.
+Everything that makes a live node look dead for a while: other work on its processors, a process that stands still, lost
+packets, deaths elsewhere in quick succession, the death of all neighbours at once.
 """
 
 from __future__ import annotations
@@ -66,7 +66,10 @@ def frozen(cluster: Cluster, seconds: float, repetitions: int, progress: Progres
 
 
 def standing_still(cluster: Cluster, repetitions: int, progress: Progress) -> list[Record]:
-    """The interpreter of one node stands still for two seconds, while its process lives: a long call of C, a collection, a page that is read back."""
+    """The interpreter of one node stands still for two seconds, while its process lives.
+
+    That stands for a long call of C, a collection, a page that is read back.
+    """
     records = []
     for _ in range(repetitions):
         mark = _settle(cluster)
@@ -128,8 +131,8 @@ def bereaved(cluster: Cluster, repetitions: int, progress: Progress) -> list[Rec
         records.append(record)
         cluster.revive(chosen)
         progress.done(
-            f"all {len(chosen)} neighbours killed: it raised {_counts(record['by_it'])}, others {_counts(record['elsewhere'])}, "
-            f"of it {_counts(record['of_it'])}"
+            f"all {len(chosen)} neighbours killed: "
+            f"it raised {_counts(record['by_it'])}, others {_counts(record['elsewhere'])}, of it {_counts(record['of_it'])}"
         )
     return records
 

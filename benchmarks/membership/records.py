@@ -21,8 +21,8 @@ def alarm_records(alarms: Iterable[Alarm], cause_ended_ns: int | None = None) ->
 
     Args:
         alarms: them.
-        cause_ended_ns: when it ceased that one could have meant it, as when a frozen process went on; None where nothing was wrong
-            with the node: then the whole length of the alarm is its own.
+        cause_ended_ns: when it ceased that one could have meant it, as when a frozen process went on; None where nothing was
+            wrong with the node: then the whole length of the alarm is its own.
     """
     return [
         {

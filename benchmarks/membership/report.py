@@ -1,6 +1,7 @@
 """The figures of a run as markdown: printed, written to results/, and summed up between markers in the project's README.
 
-``python report.py --save`` writes them again from ``results/membership.json``, so that the words can change without measuring again.
+``python report.py --save`` writes them again from ``results/membership.json``, so that the words can change without measuring
+again.
 """
 
 from __future__ import annotations
@@ -202,7 +203,10 @@ def markdown(data: dict[str, Any]) -> str:
 
 
 def summary(found: dict[str, Any]) -> tuple[str, str, str] | None:
-    """A peer's time to mark nodes down, the pauses that it took for deaths, and its packets a second. None if one was not measured."""
+    """A peer's time to mark nodes down, the pauses that it took for deaths, and its packets a second.
+
+    None if one was not measured.
+    """
     down = figures.detection(found, "down").last
     pauses = figures.frozen(found, PAUSE_SECONDS)
     packets = figures.at_rest(found, "sent_packets_per_second")
@@ -215,10 +219,10 @@ def front_page(data: dict[str, Any]) -> str:
     """What the project's own README shows: the quick detection, and its price."""
     (down, pauses, packets), (serf_down, serf_pauses, serf_packets) = (summary(data["peers"][name]) for name in NAMES)
     return (
-        f"**{data['victims']} of {data['nodes']} nodes die at once.** All others have marked them down after {down} s, and with HashiCorp's serf "
-        f"after {serf_down} s (medians). But serf tolerates a pause: a node that froze for {PAUSE_SECONDS:g} s was marked down in {pauses} "
-        f"trials here, and in {serf_pauses} with serf. An idle node also sends {packets} packets a second, and serf only {serf_packets} "
-        "([results](benchmarks/membership/results/membership.md)).\n"
+        f"**{data['victims']} of {data['nodes']} nodes die at once.** All others have marked them down after {down} s, and "
+        f"with HashiCorp's serf after {serf_down} s (medians). But serf tolerates a pause: a node that froze for "
+        f"{PAUSE_SECONDS:g} s was marked down in {pauses} trials here, and in {serf_pauses} with serf. An idle node also sends "
+        f"{packets} packets a second, and serf only {serf_packets} ([results](benchmarks/membership/results/membership.md)).\n"
     )
 
 

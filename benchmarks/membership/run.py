@@ -1,7 +1,7 @@
 """Measure how soon a cluster detects dead nodes, how often it marks live nodes down, and what membership costs.
 
-Forty nodes run on one bridge, each as a process in its own network namespace. This library and Debian's serf take turns. README.md
-describes the method. The benchmark needs root and takes about half an hour, or about four minutes with ``--quick``.
+Forty nodes run on one bridge, each as a process in its own network namespace. This library and Debian's serf take turns.
+README.md describes the method. The benchmark needs root and takes about half an hour, or about four minutes with ``--quick``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What is measured in a run, in which order, and how often.
 
-A run goes in blocks. Each block gives each peer a cluster of its own, from cold to the last scenario, so that the peers take turns on
-whatever else this machine does meanwhile, and no figure rests on a single start of a cluster.
+A run goes in blocks. Each block gives each peer a cluster of its own, from cold to the last scenario, so that the peers take
+turns on whatever else this machine does meanwhile, and no figure rests on a single start of a cluster.
 """
 
 from __future__ import annotations

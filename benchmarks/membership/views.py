@@ -97,7 +97,10 @@ class Views:
 def first_told(
     changes: Iterable[Change], observers: Collection[int], subjects: Collection[int], since_ns: int, beliefs: Collection[Belief]
 ) -> dict[int, list[float]]:
-    """By subject: after how many seconds each observer first held one of these beliefs. Ascending; who never did is left out."""
+    """By subject: after how many seconds each observer first held one of these beliefs.
+
+    Ascending; who never did is left out.
+    """
     found: dict[Pair, float] = {}
     for change in changes:
         pair = (change.observer, change.subject)
@@ -109,7 +112,8 @@ def first_told(
 def alarms(changes: Iterable[Change], runs: Callable[[int, int], bool]) -> list[Alarm]:
     """What running nodes wrongly said of running nodes; `runs(node, time_ns)` is the truth.
 
-    Going down counts only for one who had it up: that a node who has just joined is told of the dead is no declaration of its own.
+    Going down counts only for one who had it up: that a node who has just joined is told of the dead is no declaration of its
+    own.
     """
     found: list[Alarm] = []
     open_: dict[Pair, list[int]] = {}  # where in `found`

@@ -1,9 +1,9 @@
 """pyminuteman, in three ways, by the first argument.
 
 - ``apply``: ``IPVSTable.apply`` of a plan made beforehand.
-- ``converge``: ``IPVSTable.converge(desired)`` from Service and Destination objects: pack, read the kernel's table, diff, apply.
-  Where a table is there already, it has been converged to once before the clock starts, as in a program that runs for long;
-  that first time, with nothing in memory, is reported too (``cold_ms``).
+- ``converge``: ``IPVSTable.converge(desired)`` from Service and Destination objects: pack, read the kernel's table, diff,
+  apply. Where a table is there already, it has been converged to once before the clock starts, as in a program that runs for
+  long; that first time, with nothing in memory, is reported too (``cold_ms``).
 - ``memory``: the same with ``audit=False``, by the memory of the last call: nothing is read.
 """
 

@@ -1,8 +1,8 @@
 """pyroute2: ``IPVS.service`` and ``IPVS.dest``, a request and its answer at a time.
 
-Its ``update`` deletes; ``set`` is the one that changes. Reading keeps tuples, not ``IPVSDest`` objects, which would not fit into
-the guest's memory. With ``--noop N`` it does not serve, but prints the seconds that N additions take when the kernel has nothing
-to do for them (see native.py). ``--noop-from-strings N`` includes building their objects.
+Its ``update`` deletes; ``set`` is the one that changes. Reading keeps tuples, not ``IPVSDest`` objects, which would not fit
+into the guest's memory. With ``--noop N`` it does not serve, but prints the seconds that N additions take when the kernel has
+nothing to do for them (see native.py). ``--noop-from-strings N`` includes building their objects.
 """
 
 from __future__ import annotations

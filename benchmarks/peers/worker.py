@@ -1,8 +1,8 @@
 """What the Python drivers share: a server that runs one workload at a time, so that every repetition finds a warm process.
 
-On stdin ``fresh`` (let go of everything, and enter a new, empty network namespace) or ``run W5 9`` (prepare, then make nine passes);
-on stdout a line of JSON for each. Only :meth:`Driver.run` is timed: imports, sockets, and building the driver's objects are not.
-A workload that starts from strings times :meth:`Driver.load` instead, which includes building the objects.
+On stdin ``fresh`` (let go of everything, and enter a new, empty network namespace) or ``run W5 9`` (prepare, then make nine
+passes); on stdout a line of JSON for each. Only :meth:`Driver.run` is timed: imports, sockets, and building the driver's
+objects are not. A workload that starts from strings times :meth:`Driver.load` instead, which includes building the objects.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
-"""How soon do all kernels know of a container that starts, and of one that is told to stop? And what does a restart of the engine cost?
+"""How soon do all kernels know of a container that starts, and of one that is told to stop?
 
-README.md describes the method. It needs root and takes ten minutes. ``--save`` also writes ``results/containers.json`` and ``.md``.
+And what does a restart of the engine cost?
+
+README.md describes the method. It needs root and takes ten minutes. ``--save`` also writes ``results/containers.json`` and
+``.md``.
 """
 
 from __future__ import annotations
@@ -43,7 +46,10 @@ TITLES: Final = {
 
 @contextmanager
 def watched(stage: DockerStage, change: str) -> Iterator[Callable[[], float]]:
-    """A function that waits until every kernel has had such a change since, and says when the last one had, by its daemon's log."""
+    """A function that waits until every kernel has had such a change since.
+
+    It says when the last one had, by its daemon's log.
+    """
     tails = [Tail(stage.cluster.directory(node) / "log") for node in range(stage.cluster.size)]
 
     def last() -> float:
@@ -90,7 +96,10 @@ def measure(changes: int) -> dict[str, Any]:
 
 
 def restart(containers: int, network: str) -> dict[str, Any]:
-    """End an engine that has so many, and start it again, while a client of another host asks them: all in a guest, where IPVS is."""
+    """End an engine that has so many, and start it again, while a client of another host asks them.
+
+    All of it runs in a guest, where IPVS is.
+    """
     out, talk = bytearray(), bytearray()
     command = [sys.executable, "-m", "benchmarks.sources.engine_restart", str(containers), network]
     guest = Guest(command, mem="8G", rw=[], cwd=str(HERE.parents[1]), modules=MODULES, timeout=3600)
@@ -113,9 +122,20 @@ def markdown(data: Mapping[str, Any]) -> str:
         ]
         for network, found in data["restarts"].items()
     ]
+    cost_heading = [
+        "containers during a restart of Docker",
+        "network",
+        "start of Docker, s",
+        "container listings",
+        "writes to VIPs",
+        "writes for published ports",
+        "requests",
+        "failed",
+    ]
     return (
-        f"{table(['seconds', 'n', 'min', 'median', 'p95', 'max'], rows)}\n\nA negative time means that the kernels were updated before the command returned.\n\n"
-        f"{table(['containers during a restart of Docker', 'network', 'start of Docker, s', 'container listings', 'writes to VIPs', 'writes for published ports', 'requests', 'failed'], costs)}\n\n"
+        f"{table(['seconds', 'n', 'min', 'median', 'p95', 'max'], rows)}\n\n"
+        "A negative time means that the kernels were updated before the command returned.\n\n"
+        f"{table(cost_heading, costs)}\n\n"
         f"{measured_on(data['machine'])}, Docker {data['docker']}; IPVS of Linux {data['kernel']} in a user-mode-linux guest. "
         f"Load of the machine before {data['load_before']}, after {data['load_after']}.\n"
     )

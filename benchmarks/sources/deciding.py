@@ -1,7 +1,7 @@
 """How long does it take from VIPs to the plan for the kernel: all of them new, nothing changed, one backend changed?
 
-The steps are those of ``minuteman vips apply --watch``, in its order, each by the function that it calls. The kernel's table is a
-double's, whose reading costs nothing: what reading the kernel takes is another benchmark's question (benchmarks/README.md).
+The steps are those of ``minuteman vips apply --watch``, in its order, each by the function that it calls. The kernel's table is
+a double's, whose reading costs nothing: what reading the kernel takes is another benchmark's question (benchmarks/README.md).
 Run in a process of its own: ``python -m benchmarks.sources.deciding SHAPE REPETITIONS``.
 """
 

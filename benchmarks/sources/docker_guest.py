@@ -1,7 +1,9 @@
-"""The guest's part of a stage (:mod:`benchmarks.sources.docker_stage`): an IPVS table for each daemon, and clients who go through them.
+"""The guest's part of a stage (:mod:`benchmarks.sources.docker_stage`).
 
-``python -m benchmarks.sources.docker_guest SIZE`` says on standard output which kernel it is, once all is there, and takes one connection. Each
-line that comes there is an order in JSON, and is answered with a line once it is carried out.
+It has an IPVS table for each daemon, and clients who go through them.
+
+``python -m benchmarks.sources.docker_guest SIZE`` says on standard output which kernel it is, once all is there, and takes one
+connection. Each line that comes there is an order in JSON, and is answered with a line once it is carried out.
 
     {"begin": 1, "rate": 50}        on node 1, requests on new connections begin, so many a second     null
     {"end": 1}                      and end        {"answers": {"web1": 17}, "failures": ["0.52 s: Connection refused"]}

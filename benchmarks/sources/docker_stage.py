@@ -1,7 +1,8 @@
 """A cluster of daemons, on whose first hosts a real Docker runs.
 
-Daemons, engines and containers are on this machine, each host in a network namespace of its own; containers' ports are published at its
-address. The IPVS tables are in a guest kernel (:mod:`benchmarks.headline.relay`), and so are the clients, who reach the containers through them.
+Daemons, engines and containers are on this machine, each host in a network namespace of its own; containers' ports are
+published at its address. The IPVS tables are in a guest kernel (:mod:`benchmarks.headline.relay`), and so are the clients, who
+reach the containers through them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """What sources are handed: 1,000 services of ten backends each, in every form that they come in, as bytes.
 
-The shapes of Mesos are those of recordings (``tests/data``), with all that a real answer has and nobody here reads: statuses, resources,
-executors that repeat their tasks. Marathon and Consul follow their documentation. Nothing is random, so that all runs read the same.
+The shapes of Mesos are those of recordings (``tests/data``), with all that a real answer has and nobody here reads: statuses,
+resources, executors that repeat their tasks. Marathon and Consul follow their documentation. Nothing is random, so that all
+runs read the same.
 """
 
 from __future__ import annotations

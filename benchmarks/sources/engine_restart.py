@@ -1,4 +1,6 @@
-"""A real Docker is restarted on one host, while another one balances to its containers. Runs in a guest, where IPVS is; prints what it came to.
+"""A real Docker is restarted on one host, while another one balances to its containers.
+
+Runs in a guest, where IPVS is; prints what it came to.
 
 ``python -m benchmarks.sources.engine_restart 40 published``, or ``host`` for containers in the network of their host.
 """

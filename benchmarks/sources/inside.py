@@ -1,7 +1,7 @@
 """On the kernel that is measured: a source, ``minuteman vips apply --watch`` as a process, and changes one after the other.
 
-``python -m benchmarks.sources.inside`` takes a list of runs (:class:`Run`) as JSON in its one argument, prints a line of JSON for each on
-standard output, and what it is doing on standard error.
+``python -m benchmarks.sources.inside`` takes a list of runs (:class:`Run`) as JSON in its one argument, prints a line of JSON
+for each on standard output, and what it is doing on standard error.
 """
 
 from __future__ import annotations

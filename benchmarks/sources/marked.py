@@ -1,8 +1,8 @@
 """``minuteman``, with a clock read where a change passes by: ``python -m benchmarks.sources.marked FILE WORD...``.
 
-The command and its words are the real ones; a few of its functions note the time (``time.perf_counter``) when they are entered or left.
-At the end FILE holds the notes, ``[[name, seconds], ...]``. With ``MARKED_DOUBLE`` in the environment the kernel is a double, which takes
-no time: for machines whose kernel has no IPVS.
+The command and its words are the real ones; a few of its functions note the time (``time.perf_counter``) when they are entered
+or left. At the end FILE holds the notes, ``[[name, seconds], ...]``. With ``MARKED_DOUBLE`` in the environment the kernel is a
+double, which takes no time: for machines whose kernel has no IPVS.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from pyminuteman.sources.inotify import Inotify
 from pyminuteman.vips.desired import DesiredTable
 
 POINTS = ("event", "state", "woken", "read", "decided", "applied")
-"""The change has arrived here; a state has it; who keeps the table hears of it; the table was read; what to do is to be worked out, and
-done; it is done."""
+"""The change has arrived here; a state has it; who keeps the table hears of it; the table was read; what to do is to be
+worked out, and done; it is done."""
 
 notes: list[tuple[str, float]] = []
 

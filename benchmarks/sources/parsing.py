@@ -1,8 +1,8 @@
 """How fast is what sources are told read, from the bytes of an answer or a file to VIPs?
 
-Each input is read in a process of its own (``python -m benchmarks.sources.parsing NAME REPETITIONS FILE``), by the functions that its
-source calls, in the same order: first the text becomes plain data, then that becomes VIPs. The garbage collector is as in any process of
-Python. Before each repetition, what the last one made is freed and collected: that is not timed.
+Each input is read in a process of its own (``python -m benchmarks.sources.parsing NAME REPETITIONS FILE``), by the functions
+that its source calls, in the same order: first the text becomes plain data, then that becomes VIPs. The garbage collector is as
+in any process of Python. Before each repetition, what the last one made is freed and collected: that is not timed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The figures of a run as markdown: printed, or written to results/sources.md.
 
-``python -m benchmarks.sources.report --save`` writes them again from ``results/sources.json``, so that the words can change without
-measuring again.
+``python -m benchmarks.sources.report --save`` writes them again from ``results/sources.json``, so that the words can change
+without measuring again.
 """
 
 from __future__ import annotations
@@ -113,7 +113,10 @@ def markdown(data: Mapping[str, Any]) -> str:
                 "## From a change to the kernel",
                 latencies(data),
                 "## Where the time goes",
-                "Each column names the source, the number of backends and where it ran. On the host, a test double replaces IPVS.",
+                (
+                    "Each column names the source, the number of backends and where it ran. "
+                    "On the host, a test double replaces IPVS."
+                ),
                 parts(data),
                 *said(data),
                 "## Parsing",
@@ -135,7 +138,8 @@ def said(data: Mapping[str, Any]) -> list[str]:
         if one["said"]:
             run = one["run"]
             found.append(
-                f"In the run of {run['source']} with {run['backends']:,} backends, the program printed: `{'`, `'.join(one['said'])}`"
+                f"In the run of {run['source']} with {run['backends']:,} backends, the program printed: "
+                f"`{'`, `'.join(one['said'])}`"
             )
     return found
 
@@ -146,8 +150,9 @@ def about(data: Mapping[str, Any]) -> str:
     busy = " **The machine was busy with other things meanwhile: the figures are too high.**" if is_busy(data) else ""
     return (
         f"{measured_on(machine)}, etcd {data['etcd']}; IPVS of Linux {kernel['release']} {where} where a system call costs "
-        f"{number(kernel['system_call_us'])} us, and {number(data['here']['system_call_us'])} us on the host. Load of the machine before "
-        f"{data['load_before']}, after {data['load_after']}; {data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"
+        f"{number(kernel['system_call_us'])} us, and {number(data['here']['system_call_us'])} us on the host. Load of the "
+        f"machine before {data['load_before']}, after {data['load_after']}; "
+        f"{data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"
     )
 
 

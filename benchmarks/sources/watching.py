@@ -1,7 +1,9 @@
-"""How soon has the kernel what a source says? Runs :mod:`benchmarks.sources.inside` where there is IPVS, and the parts of it here too.
+"""How soon has the kernel what a source says?
 
-The guest makes system calls fifty times as dear, and an etcd makes many; so the same changes are also measured on this host, with a double in
-place of the kernel: all but IPVS's own work is at its true price there.
+Runs :mod:`benchmarks.sources.inside` where there is IPVS, and the parts of it here too.
+
+The guest makes system calls fifty times as dear, and an etcd makes many; so the same changes are also measured on this host,
+with a double in place of the kernel: all but IPVS's own work is at its true price there.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
     python benchmarks/store/engines.py                  # prints what it found
 
-Gossip: two nodes on loopback, in one process. etcd: a real one with one member on loopback, its data on a disk, and likewise two
-stores in one process. Between machines each has the network's time besides.
+Gossip: two nodes on loopback, in one process. etcd: a real one with one member on loopback, its data on a disk, and likewise
+two stores in one process. Between machines each has the network's time besides.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A hundred thousand entries in each of a thousand replicas of one process: what all of them hold alike is held once.
 
 A replica of 100,000 entries takes some 35 MB, a thousand of them more than a machine has, and nearly all of it is the same for
-everybody. One table is filled as a restart fills it. All replicas then hold layers over it: an owner's log, and the entry of a key,
-become a replica's own when it is about to change them. A node's own log is its own from the beginning.
+everybody. One table is filled as a restart fills it. All replicas then hold layers over it: an owner's log, and the entry of a
+key, become a replica's own when it is about to change them. A node's own log is its own from the beginning.
 
 This reaches into the replica, deliberately and only here: it changes where things are kept, and not what is done with them.
 ``tests/benchmarks/test_store_report.py`` holds it to a cluster that shares nothing.

@@ -79,8 +79,8 @@ def simulated(data: dict[str, Any]) -> str:
     largest = max(data["spread"], key=lambda one: one["nodes"])
     return (
         f"At rest a node sends {number(largest['rest_datagrams_a_node_second'])} datagrams a second, "
-        f"{number(largest['rest_bytes_a_node_second'] / 1000)} kB with headers, for membership and for comparing stores. The simulation "
-        f"of {largest['nodes']:,} nodes took {number(largest['cpu_seconds'])} s of processor time and "
+        f"{number(largest['rest_bytes_a_node_second'] / 1000)} kB with headers, for membership and for comparing stores. The "
+        f"simulation of {largest['nodes']:,} nodes took {number(largest['cpu_seconds'])} s of processor time and "
         f"{number(largest['memory_bytes'] / 1e6)} MB of memory."
     )
 
@@ -158,7 +158,8 @@ def markdown(data: dict[str, Any]) -> str:
         parts.append(f"etcd was left out: {found['etcd_missing']}.")
     else:
         parts.append(
-            f"Putting {data['loaded']:,} entries into etcd, 120 per transaction, took {number(found['etcd']['fill_seconds'])} s."
+            f"Putting {data['loaded']:,} entries into etcd, 120 per transaction, "
+            f"took {number(found['etcd']['fill_seconds'])} s."
         )
     return "\n\n".join([about(data), *parts]) + "\n"
 
@@ -169,8 +170,8 @@ def about(data: dict[str, Any]) -> str:
     loads = " and ".join(number(load) for load in data["loads"])
     busy = " **The machine was busy with other things: elapsed times are too high.**" if data["loads"][0] > 1 else ""
     return (
-        f"{measured_on(machine)}, SQLite {data['restart']['sqlite']}{f', etcd {etcd}' if etcd else ''}; load {loads} before and after; "
-        f"{data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"
+        f"{measured_on(machine)}, SQLite {data['restart']['sqlite']}{f', etcd {etcd}' if etcd else ''}; "
+        f"load {loads} before and after; {data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"
     )
 
 

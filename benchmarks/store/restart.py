@@ -82,7 +82,10 @@ def _status(name: str) -> int:
 
 
 async def opened(path: Path, *, costs: bool) -> dict[str, Any]:
-    """Open the store as a node does, and say when which of it was there: seconds of a clock that on Linux all processes share."""
+    """Open the store as a node does, and say when which of it was there.
+
+    The times are seconds of a clock that on Linux all processes share.
+    """
     from pyminuteman.kv.trio_driver import open_store  # noqa: PLC0415 - see above
 
     async with member(path) as membership:
@@ -110,7 +113,7 @@ async def opened(path: Path, *, costs: bool) -> dict[str, Any]:
 
 
 async def _costs(store: Any) -> dict[str, Any]:
-    """Medians: of one change that is said here, and of one that is taken (microseconds); of reading everything (milliseconds)."""
+    """Medians: of one change said here, and of one that is taken (microseconds); of reading everything (milliseconds)."""
     from benchmarks.store.workload import BACKENDS, key, node_ids, value  # noqa: PLC0415
     from pyminuteman.kv.codec import decode, encode  # noqa: PLC0415
     from pyminuteman.kv.messages import Change, LogPart  # noqa: PLC0415

@@ -1,4 +1,4 @@
-"""What does the store cost: a change in a cluster of 1,000 nodes, a restart with 100,000 entries, and beside it the etcd engine.
+"""What the store costs: a change in a cluster of 1,000 nodes, a restart with 100,000 entries, and beside it the etcd engine.
 
 README.md describes the method. Some four minutes; ``--quick`` under one. Needs no root.
 """

@@ -2,7 +2,8 @@
 
     python benchmarks/store/spread.py --nodes 100
 
-The nodes are the library's own, membership and store, on a virtual clock; each datagram is packed and sealed. README.md has the method.
+The nodes are the library's own, membership and store, on a virtual clock; each datagram is packed and sealed. README.md has the
+method.
 """
 
 from __future__ import annotations
@@ -57,7 +58,10 @@ CHANGE, ANNOUNCE, REPAIR, REST = "change", "announce", "repair", "rest"
 
 
 class CountingWire(SealedWire):
-    """Counts what each datagram is for. One that says several things is counted whole, as the first of the kinds that is in it."""
+    """Counts what each datagram is for.
+
+    One that says several things is counted whole, as the first of the kinds that is in it.
+    """
 
     def __init__(self, config: MembershipConfig) -> None:
         super().__init__(config)
@@ -80,7 +84,10 @@ class CountingWire(SealedWire):
 
 
 def kind_of(messages: Sequence[Message]) -> str:
-    """What a datagram is for: the change itself, news that there is one, what a comparison found, or what there is at rest as well."""
+    """What a datagram is for.
+
+    That is the change itself, news that there is one, what a comparison found, or what there is at rest as well.
+    """
     if any(isinstance(message, Multicast) for message in messages):
         return CHANGE
     if any(isinstance(message, MulticastAnnounce | MulticastRequest) for message in messages):

@@ -87,7 +87,10 @@ class Watch:
         trio.lowlevel.add_instrument(self.steps)
 
     async def beat(self) -> None:
-        """As heartbeats do: wake every 5 ms. What the process works meanwhile is what holds them up, however busy the machine is."""
+        """As heartbeats do: wake every 5 ms.
+
+        What the process works meanwhile is what holds them up, however busy the machine is.
+        """
         here, there = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         with here, there:
             while True:

@@ -1,7 +1,7 @@
 """What is in the store: nodes with a hundred backends each, of a thousand VIPs.
 
-An entry is one backend: ``vips/tcp:11.0.3.17:80`` is said by whoever runs one, with its address and port. A hundred nodes say each
-key. The change that is measured is a task that came back on another port: the same key, 16 bytes of value.
+An entry is one backend: ``vips/tcp:11.0.3.17:80`` is said by whoever runs one, with its address and port. A hundred nodes say
+each key. The change that is measured is a task that came back on another port: the same key, 16 bytes of value.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The floating address, and the two hosts on the nodes' LAN that run no node: a client of that address, and the server behind it."""
+"""The floating address, and the two hosts on the nodes' LAN that run no node.
+
+One is a client of that address, and the other is the server behind it.
+"""
 
 from __future__ import annotations
 

@@ -103,7 +103,10 @@ def _pause(stage: Stage, keyboard: Channel) -> None:
 
 
 def _set_up(stack: ExitStack, rate: float, descriptor: int, *, keep_going: bool, in_guest: bool) -> tuple[Stage, Channel]:
-    """Five nodes that see each other, with only the floating address to serve yet; and a channel with a message for each Enter."""
+    """Five nodes that see each other, with only the floating address to serve yet.
+
+    With them comes a channel with a message for each Enter.
+    """
     began = now()
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="demo-")))
     sockets = {name: directory / name / "api.sock" for name in NAMES}

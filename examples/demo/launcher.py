@@ -185,7 +185,9 @@ def _terminate(number: int, _: object) -> None:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="demo",
-        description="Five daemons, each with an IPVS table of its own, balance real HTTP traffic, and one of them dies meanwhile.",
+        description=(
+            "Five daemons, each with an IPVS table of its own, balance real HTTP traffic, and one of them dies meanwhile."
+        ),
     )
     parser.add_argument("--plain", action="store_true", help="plain lines, also on a terminal")
     parser.add_argument(

@@ -129,7 +129,9 @@ class Client:
 
 
 def generate(channel: Channel, rate: float, target: tuple[str, int] = VIP) -> None:
-    """Enter the namespace that is said first. Then send requests from each "start" to the "stop" after it, reporting ten times a second.
+    """Enter the namespace that is said first.
+
+    Then send requests from each "start" to the "stop" after it, reporting ten times a second.
 
     What is under way at the stop is finished.
     """

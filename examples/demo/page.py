@@ -1,8 +1,8 @@
 """The nodes' web pages on this machine's loopback, while their daemons run in namespaces, and perhaps on another kernel.
 
-`http://127.0.0.1:PORT/n2/` is the page of n2. Each request becomes a stream to :mod:`demo.relay`, and its answer, be it a stream of events
-without end, is passed on as it comes. Nothing but GET is, and only when this server was asked by its own name: the daemons take
-whoever comes by the relay for root.
+`http://127.0.0.1:PORT/n2/` is the page of n2. Each request becomes a stream to :mod:`demo.relay`, and its answer, be it a
+stream of events without end, is passed on as it comes. Nothing but GET is, and only when this server was asked by its own name:
+the daemons take whoever comes by the relay for root.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ _LONGEST: Final = 8192
 
 
 class PageServer(ThreadingHTTPServer):
-    """Serves from when it is made until it is closed. `feed` it what the inner end says; `send` is how that is told something."""
+    """Serves from when it is made until it is closed.
+
+    `feed` it what the inner end says; `send` is how that is told something.
+    """
 
     daemon_threads = True
     block_on_close = False

@@ -69,12 +69,16 @@ def animation(frames: list[Frame]) -> str:
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width:g} {height:g}" {looks}>',
         "<style>text { white-space: pre }</style>",
         f'<rect width="{width:g}" height="{height:g}" rx="8" fill="#1b1f27"/>',
-        f'<rect width="0" height="0"><animate id="t" attributeName="x" begin="0s;t.end" dur="{length:.1f}s" values="0;0"/></rect>',
+        (
+            f'<rect width="0" height="0"><animate id="t" attributeName="x" begin="0s;t.end" dur="{length:.1f}s" '
+            'values="0;0"/></rect>'
+        ),
     ]
     for row in range(_ROWS):
         parts += [
             f'<g transform="translate(10 {row * _Y + 24:g})" visibility="hidden">'
-            f'<set attributeName="visibility" to="visible" begin="t.begin+{start - began:.1f}s" dur="{end - start:.1f}s"/>{text}</g>'
+            f'<set attributeName="visibility" to="visible" begin="t.begin+{start - began:.1f}s" '
+            f'dur="{end - start:.1f}s"/>{text}</g>'
             for start, end, text in _spans(frames, row, began + length)
             if text
         ]

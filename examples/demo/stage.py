@@ -331,8 +331,8 @@ class Stage:
         """What deaths did to requests, as the client saw it.
 
         Of those that a kernel might still send to a task that had died: how many could not connect; how many the task had
-        accepted and did not answer; how many were late, since TCP had to try again; the longest of these; and how long after the
-        death the last of them all began.
+        accepted and did not answer; how many were late, since TCP had to try again; the longest of these; and how long after
+        the death the last of them all began.
         """
         bad = [one for one in self.record.requests if one.error or one.late]
         hit = [one for one in bad if any(repair.touches(one) for repair in repairs)]

@@ -148,8 +148,14 @@ def test_ctrl_c_ends_an_idle_asyncio_program_even_if_it_does_not_interrupt_the_m
     "program",
     [
         "open_membership(name='a', bind='127.0.0.1:0').__enter__()",
-        "def hold():\n  with open_membership(name='a', bind='127.0.0.1:0') as a, a.notifications():\n    yield\nheld = hold(); next(held)",
-        "import os, sys\nwith open_membership(name='a', bind='127.0.0.1:0') as a:\n  if not (pid := os.fork()): sys.exit()\n  os.waitpid(pid, 0); a.multicast('t', b'')",
+        (
+            "def hold():\n  with open_membership(name='a', bind='127.0.0.1:0') as a, a.notifications():\n    yield\n"
+            "held = hold(); next(held)"
+        ),
+        (
+            "import os, sys\nwith open_membership(name='a', bind='127.0.0.1:0') as a:\n"
+            "  if not (pid := os.fork()): sys.exit()\n  os.waitpid(pid, 0); a.multicast('t', b'')"
+        ),
     ],
     ids=["never left", "left at shutdown", "left by a forked child"],
 )

@@ -1,5 +1,8 @@
-"""What Prometheus is told, read back by Prometheus's own parsers; and that every metric of ours has a name, a meaning and a place in the
-documentation, the dashboard and the alert rules."""
+"""What Prometheus is told, read back by Prometheus's own parsers.
+
+The tests also check that every metric of ours has a name, a meaning and a place in the documentation, the dashboard
+and the alert rules.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who may ask what: over the unix socket as other users, over TCP with and without a token or a certificate, and through a browser."""
+"""Who may ask what: over the unix socket as other users, over TCP with and without a token or certificate, and by browser."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What is said first: what is wrong, since when and whom it affects; a drain is nothing wrong, and unknown is neither good nor bad."""
+"""What is said first: what is wrong, since when and whom it affects.
+
+A drain is nothing wrong, and unknown is neither good nor bad.
+"""
 
 from __future__ import annotations
 

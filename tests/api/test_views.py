@@ -190,9 +190,9 @@ def test_status_reports_held_back_plans() -> None:
         "text": "7 of 10 destinations (70 %)",
         "services": ["tcp 11.0.0.1:80"],
     }
-    assert (
-        problems(seen)[0].text
-        == "namespace ns: held back: the plan would remove 7 of 10 destinations (70 %). If that is intended, type: minuteman confirm --namespace ns"
+    assert problems(seen)[0].text == (
+        "namespace ns: held back: the plan would remove 7 of 10 destinations (70 %). If that is intended, type: "
+        "minuteman confirm --namespace ns"
     )
 
 

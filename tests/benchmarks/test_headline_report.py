@@ -1,4 +1,4 @@
-"""The headline experiment: what is shown is what was recorded, bad results are shown, and a small run of it comes to its end."""
+"""The headline experiment: what is shown is what was recorded, bad results are shown, and a small run of it finishes."""
 
 from __future__ import annotations
 

@@ -15,7 +15,10 @@ BENCHMARK = ROOT / "benchmarks" / "membership"
 
 
 def call(code: str, given: object) -> Any:
-    """Run code beside the benchmark's modules, in a process of its own: their names are those of other benchmarks' modules too."""
+    """Run code beside the benchmark's modules, in a process of its own.
+
+    Their names are those of other benchmarks' modules too.
+    """
     script = f"import json, sys; sys.path.insert(0, {str(BENCHMARK)!r}); given = json.load(sys.stdin); {code}"
     done = subprocess.run([sys.executable, "-c", script], input=json.dumps(given), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -1,4 +1,7 @@
-"""The store benchmark: what is shown is what was recorded, bad results are shown, and what is held once behaves as what is not."""
+"""The store benchmark.
+
+What is shown is what was recorded, bad results are shown, and what is held once behaves as what is not.
+"""
 
 from __future__ import annotations
 

@@ -326,8 +326,8 @@ def test_reload_says_what_has_changed(verb: Any, monkeypatch: pytest.MonkeyPatch
 
 
 VERBS = [
-    ["status"], ["backends"], ["vips", "list"], ["members", "list"], ["drain", "node", "x"], ["undrain", "backend", "10.0.0.1:1"],
-    ["weight", "10.0.0.1:1", "1"], ["confirm"], ["reload"], ["watch"],
+    ["status"], ["backends"], ["vips", "list"], ["members", "list"], ["drain", "node", "x"],
+    ["undrain", "backend", "10.0.0.1:1"], ["weight", "10.0.0.1:1", "1"], ["confirm"], ["reload"], ["watch"],
 ]  # fmt: skip
 
 
@@ -454,8 +454,9 @@ def test_watch_gives_up_on_a_daemon_that_stays_down(tmp_path: Path, watching: An
 
 def test_rare_states_are_formatted() -> None:
     status: dict[str, Any] = {
-        "state": "waiting", "node": {"name": "n", "id": "1", "endpoint": "e", "started_at": "2026-11-28T04:17:00.000Z"}, "cluster": "c", "software": "s",
-        "problems": [], "kernel": [], "members": {}, "sources": [], "host": [{"step": "dummy", "ok": False, "reason": "no right"}],
+        "state": "waiting", "node": {"name": "n", "id": "1", "endpoint": "e", "started_at": "2026-11-28T04:17:00.000Z"},
+        "cluster": "c", "software": "s", "problems": [], "kernel": [], "members": {}, "sources": [],
+        "host": [{"step": "dummy", "ok": False, "reason": "no right"}],
         "store": {"engine": "etcd", "ready": False, "entries": 0, "problem": "no leader"},
     }  # fmt: skip
     now = datetime(2026, 11, 28, 4, 18, tzinfo=UTC)

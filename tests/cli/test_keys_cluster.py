@@ -1,4 +1,7 @@
-"""``minuteman keys`` over a whole cluster: key files of three nodes, what they tell of them by the real API, and commands run on each."""
+"""``minuteman keys`` over a whole cluster.
+
+The tests use the key files of three nodes, what the nodes tell of them by the real API, and commands run on each.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,8 @@ from tests.cli.conftest import Console
 
 OLD, NEW = Key(b"a" * 32), Key(b"b" * 32)
 NODES = {ME: "one", OTHER: "two", DEAD: "three"}
-# In place of ssh: the command beside this interpreter, on the key file of that node. "reload" is a file that the double looks for.
+# In place of ssh: the command beside this interpreter, on the key file of that node.
+# "reload" is a file that the double looks for.
 SSH = """
 import pathlib, subprocess, sys
 directory, name, program, verb, *words = sys.argv[1:]

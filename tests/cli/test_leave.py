@@ -22,7 +22,8 @@ def serve():
         with one:
             if b" /v1/config " in one.recv(65536) and sys.argv[3] == "answers":
                 body = json.dumps({"version": 1, "config": {}}).encode()
-                head = b"HTTP/1.1 200 OK\\r\\nConnection: close\\r\\nContent-Type: application/json\\r\\nContent-Length: %d\\r\\n\\r\\n"
+                head = b"HTTP/1.1 200 OK\\r\\nConnection: close\\r\\nContent-Type: application/json\\r\\n\
+Content-Length: %d\\r\\n\\r\\n"
                 one.sendall(head % len(body) + body)
 
 signal.signal(signal.SIGUSR2, getattr(signal, sys.argv[2]))

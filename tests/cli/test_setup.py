@@ -97,7 +97,8 @@ def test_the_drop_ins_say_what_the_shipped_ones_say():
 def on_host(directory, addresses, *words, more="true", after="true", stdin=""):
     """Run the command in a network of its own, with an empty /run."""
     links = [
-        f"ip link add {name} type veth peer name p{name}; ip address add {address} dev {name}; ip link set {name} up; ip link set p{name} up"
+        f"ip link add {name} type veth peer name p{name}; ip address add {address} dev {name}; ip link set {name} up; "
+        f"ip link set p{name} up"
         for name, address in addresses.items()
     ]
     command = shlex.join([sys.executable, "-m", "pyminuteman", *words, "--config", str(directory / "config.toml")])

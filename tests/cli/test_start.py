@@ -1,4 +1,7 @@
-"""What a verb does not load: it would take longer to start, and on forty nodes at once. ``benchmarks/start.py`` has the figures."""
+"""What a verb does not load: it would take longer to start, and on forty nodes at once.
+
+``benchmarks/start.py`` has the figures.
+"""
 
 from __future__ import annotations
 

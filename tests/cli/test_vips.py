@@ -36,7 +36,10 @@ NAMED = '[[vip]]\nname = "/web"\nport = 80\n[[vip.backend]]\naddress = "10.0.0.5
 OLD = "-A -t 11.0.0.9:80 -s rr\n-a -t 11.0.0.9:80 -r 10.0.0.9:80 -m -w 1\n"
 OLD_RULES = OLD.splitlines()
 NOTHING = "# none\n"
-MAPPED = '[[vip]]\nlisten = "tcp://11.0.0.1:80"\n[[vip.backend]]\naddress = "10.0.0.5"\nagent = "10.0.0.5"\nlocal = "172.17.0.2:80"\n'
+MAPPED = (
+    '[[vip]]\nlisten = "tcp://11.0.0.1:80"\n[[vip.backend]]\naddress = "10.0.0.5"\nagent = "10.0.0.5"\n'
+    'local = "172.17.0.2:80"\n'
+)
 
 
 class Vips:

@@ -1,4 +1,7 @@
-"""The daemon's configuration: what is said counts, what is wrong is told with file, line and key, and nothing else ever happens."""
+"""The daemon's configuration.
+
+What is said counts, what is wrong is told with file, line and key, and nothing else ever happens.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """The two failure detectors, that in Python and that in C: the same scripts have the same answers.
 
-A script is what a detector hears, and when. At each of its moments all that is due is asked for, as the node's timers and the pulse's thread do.
+A script is what a detector hears, and when. At each of its moments all that is due is asked for, as the node's timers and the
+pulse's thread do.
 """
 
 from __future__ import annotations
@@ -82,7 +83,8 @@ class InPython:
         """The first neighbour whose time has come: what is found of one changes how patient we are with all."""
         for node, watch in self._detector.watches.items():
             timer = DeadlineDue(node, watch.serial)
-            # Asked at each moment, and not only when a node would be woken: its timers may be late by what its health has gained.
+            # Asked at each moment, and not only when a node would be woken: its timers may be late by what its health has
+            # gained.
             while (
                 node not in self._silent
                 and min(self._deadlines.pop(timer, inf), self._detector.fresh_deadline(timer, now) or inf) <= now

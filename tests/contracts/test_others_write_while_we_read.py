@@ -1,4 +1,7 @@
-"""Dumps go on by the number of rows sent, so others who write meanwhile make rows come twice, or hide them. Neither does harm."""
+"""Dumps go on by the number of rows sent, so others who write meanwhile make rows come twice, or hide them.
+
+Neither does harm.
+"""
 
 from __future__ import annotations
 

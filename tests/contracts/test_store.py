@@ -1,4 +1,6 @@
-"""What every store does, whichever engine is behind it. An engine joins by a function that opens stores of one cluster, in ENGINES.
+"""What every store does, whichever engine is behind it.
+
+An engine joins by a function that opens stores of one cluster, in ENGINES.
 
 The tests run on real time: what an engine needs to tell others is waited for, with a deadline.
 """

@@ -1,4 +1,7 @@
-"""What has changed is told once the kernels have it, whole, in order and with its time; and a kernel that hangs silences nobody."""
+"""What has changed is told once the kernels have it, whole, in order and with its time.
+
+A kernel that hangs silences nobody.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
-"""The C code under AddressSanitizer and UndefinedBehaviorSanitizer, with a puppet for a kernel; its threads; and what reads, fuzzed.
+"""The C code under AddressSanitizer and UndefinedBehaviorSanitizer, with a puppet for a kernel.
+
+Its threads are tested too, and what reads is fuzzed.
 
 To fuzz for longer::
 
-    python -m tests.fuzz.build fuzz_decode /tmp/fuzz && mkdir /tmp/found && /tmp/fuzz -max_total_time=3600 /tmp/found tests/fuzz/corpus
+    python -m tests.fuzz.build fuzz_decode /tmp/fuzz && mkdir /tmp/found &&
+        /tmp/fuzz -max_total_time=3600 /tmp/found tests/fuzz/corpus
 """
 
 from __future__ import annotations

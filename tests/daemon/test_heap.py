@@ -13,13 +13,14 @@ from trio.testing import MockClock
 
 from pyminuteman.daemon.heap import collect_daily
 
-_PROGRAM = r"""
+_PROGRAM = """
 import ctypes, json, sys, threading
 from pyminuteman.daemon.heap import LARGE_BYTES, keep_heap_dense
 from pyminuteman._system.libc import libc
 
 class Mallinfo(ctypes.Structure):
-    _fields_ = [(name, ctypes.c_size_t) for name in "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost".split()]
+    _fields_ = [(name, ctypes.c_size_t) for name in \
+"arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost".split()]
 
 c = libc()
 c.mallinfo2.restype = Mallinfo

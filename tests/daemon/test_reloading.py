@@ -130,7 +130,8 @@ async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
     files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1, 2)
     async with bench(files) as one:
         await until_async(lambda: [health.confirmed for health in default_checks(one.node).values()] == [True, True])
-        # Between the first pass and the second, the unchecked backend was out. The kernel may not have caught up with either yet.
+        # Between the first pass and the second, the unchecked backend was out.
+        # The kernel may not have caught up with either yet.
         await one.looked()
         await until_async(lambda: list(one.weights().values()) == [1, 1, 1])
         await one.looked()

@@ -1,4 +1,7 @@
-"""The tutorial and the pages for operators, carried out from their text: every command on machines that are namespaces, with the kernel's own IPVS."""
+"""The tutorial and the pages for operators, carried out from their text.
+
+Every command runs on machines that are namespaces, with the kernel's own IPVS.
+"""
 
 from __future__ import annotations
 

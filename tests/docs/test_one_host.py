@@ -1,4 +1,7 @@
-"""What the pages have one type on a single host, as it stands there: the command line, doctor, files, pushed documents, the service."""
+"""What the pages have one type on a single host, as it stands there.
+
+They cover the command line, doctor, files, pushed documents and the service.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +79,8 @@ def one_host(machines: Machines) -> None:
 def pushed(machines: Machines) -> None:
     machines.prepare(
         "web1",
-        "minuteman vips show --source file:/etc/minuteman/vips.d -o json | jq '{version, vip}' > vips.json; echo 1234 > /etc/minuteman/push.token",
+        "minuteman vips show --source file:/etc/minuteman/vips.d -o json | jq '{version, vip}' > vips.json; "
+        "echo 1234 > /etc/minuteman/push.token",
     )
     lines = page("sources/push").read_text().splitlines()
     places = [line.strip() for line in lines if line.startswith("    push:")]

@@ -1,4 +1,7 @@
-"""The mirror of a prefix of a real etcd: it ends up equal to what is there, whatever happens to watches, histories and servers."""
+"""The mirror of a prefix of a real etcd: it ends up equal to what is there.
+
+That holds whatever happens to watches, histories and servers.
+"""
 
 from __future__ import annotations
 

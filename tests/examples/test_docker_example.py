@@ -1,4 +1,7 @@
-"""A real engine beside the kernel's IPVS: examples/docker as its page has it, and ipvlan, which few machines' own kernels have."""
+"""A real engine beside the kernel's IPVS.
+
+The tests cover examples/docker as its page has it, and ipvlan, which few machines' own kernels have.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Fuzz what reads bytes from the network: payloads, records, datagrams, streams. ``python -m tests.fuzz.fuzz_wire CORPUS [OPTIONS]``.
+"""Fuzz what reads bytes from the network: payloads, records, datagrams, streams.
 
-The options are libFuzzer's (``-max_total_time=3600``). The first byte of an input says which reader gets the rest, so one corpus
-serves them all. Nothing but RemoteProtocolError may come out of a reader, and what a payload says must survive being said again.
+``python -m tests.fuzz.fuzz_wire CORPUS [OPTIONS]``.
+
+The options are libFuzzer's (``-max_total_time=3600``). The first byte of an input says which reader gets the rest, so one
+corpus serves them all. Nothing but RemoteProtocolError may come out of a reader, and what a payload says must survive being
+said again.
 """
 
 from __future__ import annotations
@@ -72,7 +75,10 @@ def said_again(unpacked: codec.Unpacked) -> None:
 
 
 def frames(data: bytes) -> None:
-    """What a client says once it is known: unsealed here, so that lengths are reached; sealed frames are refused by their tag."""
+    """What a client says once it is known.
+
+    It is unsealed here, so that lengths are reached; sealed frames are refused by their tag.
+    """
     server = stream_session.StreamSession(PLAIN_RING, server=True)
     client = stream_session.StreamSession(keyring.PlainRing(cluster="fuzz"), server=False)
     client.feed(server.feed(client.client_hello()))

@@ -130,7 +130,9 @@ def test_a_manager_is_found_by_process_name(tmp_path: Path) -> None:
             process.kill()
 
 
-@pytest.mark.parametrize(("text", "is_found"), [('AUTO="true"', True), (" auto=TRUE\n", True), ('AUTO="false"', False), ("# AUTO=true", False)])  # fmt: skip
+@pytest.mark.parametrize(
+    ("text", "is_found"), [('AUTO="true"', True), (" auto=TRUE\n", True), ('AUTO="false"', False), ("# AUTO=true", False)]
+)
 def test_rules_that_ipvsadm_loads_at_boot(tmp_path: Path, text: str, is_found: bool) -> None:
     (tmp_path / "etc/default").mkdir(parents=True)
     (tmp_path / "etc/default/ipvsadm").write_text(f"# Debian\n{text}\n")
@@ -312,7 +314,12 @@ def test_a_clock_that_jumps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_clock_synchronisation_is_checked() -> None:
     found = check_synchronised()
-    asked = subprocess.run([tool("python3"), "-c", "import ctypes; print(ctypes.CDLL(None).adjtimex(bytes(400)))"], capture_output=True, text=True, check=True)  # fmt: skip
+    asked = subprocess.run(
+        [tool("python3"), "-c", "import ctypes; print(ctypes.CDLL(None).adjtimex(bytes(400)))"],
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     assert (found.severity is WARNING) == (asked.stdout.strip() == "5")
 
 

@@ -1,6 +1,7 @@
 """Guard and bypass with real sockets, by each engine that works on the kernel that runs here: no IPVS is needed.
 
-Where IPVS is, tests/kernel/test_host_setup.py has the rest. This file needs root, and nftables or iptables; nothing outside its namespaces.
+Where IPVS is, tests/kernel/test_host_setup.py has the rest. This file needs root, and nftables or iptables; nothing outside its
+namespaces.
 """
 
 from __future__ import annotations
@@ -120,7 +121,10 @@ def test_host_ports_of_others_do_not_capture_vips(firewall: VIPFirewall, others:
         pytest.skip("iptables rules hold off rules of their own kind only, as is written in docs/doctor.md")
     if others == "nft":
         rule = f"ip daddr != 127.0.0.0/8 fib daddr type local tcp dport 80 dnat to {CONTAINER}:8080"
-        subprocess.run([tool("nft", "nftables"), f"table ip portmap {{ chain out {{ type nat hook output priority -100; {rule}; }}; }}"], check=True)  # fmt: skip
+        subprocess.run(
+            [tool("nft", "nftables"), f"table ip portmap {{ chain out {{ type nat hook output priority -100; {rule}; }}; }}"],
+            check=True,
+        )
     else:
         rule = f"-m addrtype --dst-type LOCAL -p tcp --dport 80 -j DNAT --to-destination {CONTAINER}:8080"
         subprocess.run([tool(others, "iptables"), "-t", "nat", "-A", "OUTPUT", *rule.split()], check=True)

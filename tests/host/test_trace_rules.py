@@ -108,7 +108,10 @@ def test_a_table_of_firewalld(left: Any, right: Any, certainties: list[bool]) ->
 
 
 def test_a_firewall_that_admits_some_clients_is_not_certain_to_drop_any_client() -> None:
-    saved = "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n[0:0] -A INPUT -s 10.7.0.0/16 -j ACCEPT\n[0:0] -A FORWARD -s 10.7.0.0/16 -j ACCEPT"
+    saved = (
+        "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n[0:0] -A INPUT -s 10.7.0.0/16 -j ACCEPT\n"
+        "[0:0] -A FORWARD -s 10.7.0.0/16 -j ACCEPT"
+    )
     place = {"family": "inet", "table": "filter"}
     friends = {
         "op": "==",

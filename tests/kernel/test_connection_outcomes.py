@@ -1,4 +1,4 @@
-"""Real connections by way of VIPs: some open, some are refused, some find nobody who answers; and how long a round trip takes."""
+"""Real connections by way of VIPs: some open, some are refused, some get no answer; and how long a round trip takes."""
 
 from __future__ import annotations
 

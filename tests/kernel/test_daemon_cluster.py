@@ -1,4 +1,7 @@
-"""Three daemons, each in a network namespace of its own with its own IPVS: what one says is in all kernels, and who dies is out of them."""
+"""Three daemons, each in a network namespace of its own with its own IPVS.
+
+What one says is in all kernels, and who dies is out of them.
+"""
 
 from __future__ import annotations
 

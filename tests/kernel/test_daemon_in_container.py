@@ -40,7 +40,8 @@ def host(tmp_path: Path) -> Iterator[Path]:
     (tmp_path / "vips.toml").write_text(VIP)
     (tmp_path / "config.toml").write_text(
         f'[node]\nbind = "127.0.0.1:0"\nstate_directory = "{tmp_path}/state"\nrealtime = false\n'
-        f'[api]\nsocket = "{tmp_path}/run/minuteman/api.sock"\n[[source]]\nname = "files"\nplace = "file:{tmp_path}/vips.toml"\n'
+        f'[api]\nsocket = "{tmp_path}/run/minuteman/api.sock"\n[[source]]\nname = "files"\n'
+        f'place = "file:{tmp_path}/vips.toml"\n'
     )
     with socket.socket(socket.AF_UNIX) as engine, Greeter("10.5.0.2", 8080, b"backend"):
         engine.bind(str(tmp_path / "engine.sock"))

@@ -1,4 +1,7 @@
-"""A daemon with a directory of containers' namespaces, each joined to the host by a veth: connections from inside them to VIPs."""
+"""A daemon with a directory of containers' namespaces, each joined to the host by a veth.
+
+The tests connect from inside them to VIPs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Containers of a real Docker behind a VIP of three daemons: clients of another host go through its kernel's table (`docker_stage`)."""
+"""Containers of a real Docker behind a VIP of three daemons.
+
+Clients of another host go through its kernel's table (`docker_stage`).
+"""
 
 from __future__ import annotations
 

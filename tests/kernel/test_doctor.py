@@ -1,4 +1,7 @@
-"""``minuteman doctor`` on a kernel with IPVS: each prerequisite is broken, found, put right by --fix, and as it was by --undo."""
+"""``minuteman doctor`` on a kernel with IPVS.
+
+Each prerequisite is broken, found, put right by --fix, and as it was by --undo.
+"""
 
 from __future__ import annotations
 

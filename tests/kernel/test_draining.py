@@ -131,7 +131,10 @@ def test_a_half_closed_connection_gets_its_response(
 
 @pytest.fixture
 def routed() -> Iterator[tuple[str, str]]:
-    """A client and a server on one segment with this host, each in a namespace; the server has the VIP too, and answers the client itself."""
+    """A client and a server on one segment with this host, each in a namespace.
+
+    The server has the VIP too, and answers the client itself.
+    """
     stem = owned_namespaces.unused_stem()
     client, server = f"{stem}-client", f"{stem}-server"
     try:

@@ -1,4 +1,4 @@
-"""The examples that expose VIPs outside: HAProxy and keepalived themselves, on their example files, and a client that is outside.
+"""The examples that expose VIPs outside: HAProxy and keepalived themselves, on their example files, and an outside client.
 
 Servers and the client are threads of this process: a socket stays in the namespace that it was opened in.
 """
@@ -186,7 +186,10 @@ class Client:
 def masquerade(site: Site, node: str, network: str) -> None:
     """Replies are to come back, which the daemon's host set-up sees to; this kernel may know one way or the other."""
     legacy = "-w -t nat -A POSTROUTING -m ipvs --ipvs --vdir ORIGINAL --vmethod MASQ -j MASQUERADE"
-    rules = f"add table ip test\nadd chain ip test post {{ type nat hook postrouting priority 100; }}\nadd rule ip test post ct original ip daddr {network} masquerade\n"
+    rules = (
+        "add table ip test\nadd chain ip test post { type nat hook postrouting priority 100; }\n"
+        f"add rule ip test post ct original ip daddr {network} masquerade\n"
+    )
     complaints = []
     with site.inside(node):
         for words, text in ((f"iptables-legacy {legacy}", ""), ("nft -f -", rules)):

@@ -1,7 +1,7 @@
 """One cluster of three with a floating address meets one fault after another. Clients outside the cluster are the judges.
 
-The configuration and the VIPs are those of the manual, with its backends moved onto the LAN. Each test repairs what it has broken.
-How long a move takes is measured by the failure benchmark, and not here.
+The configuration and the VIPs are those of the manual, with its backends moved onto the LAN. Each test repairs what it has
+broken. How long a move takes is measured by the failure benchmark, and not here.
 """
 
 from __future__ import annotations

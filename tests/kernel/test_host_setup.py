@@ -40,10 +40,17 @@ SETTINGS = HostSettings(ipv6=True, forward=True)
 
 
 def wire(place: Inside, name: str, net: int) -> None:
-    """A wire to that namespace: 10.NET.0.1 and fd0NET::1 here, .2 and ::2 there. A thread's id names its namespace as a process's does."""
+    """A wire to that namespace: 10.NET.0.1 and fd0NET::1 here, .2 and ::2 there.
+
+    A thread's id names its namespace as a process's does.
+    """
     ip(f"link add {name}0 type veth peer name {name}1 netns {place.path.split('/')[4]}", f"link set {name}0 up",
        f"addr add 10.{net}.0.1/24 dev {name}0", f"addr add fd0{net}::1/64 dev {name}0 nodad")  # fmt: skip
-    place.run(partial(ip, f"link set {name}1 up", f"addr add 10.{net}.0.2/24 dev {name}1", f"addr add fd0{net}::2/64 dev {name}1 nodad"))  # fmt: skip
+    place.run(
+        partial(
+            ip, f"link set {name}1 up", f"addr add 10.{net}.0.2/24 dev {name}1", f"addr add fd0{net}::2/64 dev {name}1 nodad"
+        )
+    )
 
 
 @pytest.fixture
@@ -100,7 +107,10 @@ def test_vips_work_for_this_host_and_for_others_and_host_ports_do_not(
 
 @pytest.mark.usefixtures("client")
 def test_an_ipv6_vip_works_as_soon_as_it_is_announced(table: IPVSTable) -> None:
-    """The kernel makes its local route later, in a worker: which a thread of real-time priority keeps waiting on one processor."""
+    """The kernel makes its local route later, in a worker.
+
+    A thread of real-time priority keeps that worker waiting on one processor.
+    """
     with HostSetup(SETTINGS) as setup:
         setup.set_up()
         serve(setup, table, DESIRED)
@@ -385,8 +395,14 @@ def test_a_forwarding_host_keeps_router_advertisements_and_undo_restores_the_res
         router.run(partial(ip, "link set r1 up"))
         hear(router, device)
         assert taught(device) == ["fd0a::/64", "default"]
-        before = {f"{conf}.accept_ra": "1", "net.ipv4.conf.all.accept_redirects": "0", "net.ipv4.conf.other.forwarding": "1",
-                  "net.ipv6.conf.other.forwarding": "1", "net.ipv4.ip_forward": "0", "net.ipv6.conf.all.forwarding": "0"}  # fmt: skip
+        before = {
+            f"{conf}.accept_ra": "1",
+            "net.ipv4.conf.all.accept_redirects": "0",
+            "net.ipv4.conf.other.forwarding": "1",
+            "net.ipv6.conf.other.forwarding": "1",
+            "net.ipv4.ip_forward": "0",
+            "net.ipv6.conf.all.forwarding": "0",
+        }
         write_sysctl("net.ipv4.conf.all.accept_redirects", "0")
         write_sysctl("net.ipv4.conf.other.forwarding", "1")
         write_sysctl(f"{conf}.accept_ra", "2")  # or this would remove them already
@@ -457,8 +473,20 @@ def unprivileged(directory: Path, capabilities: str, netns: str = "") -> subproc
     directory.chmod(0o777)
     for parent in directory.parents[:3]:
         parent.chmod(parent.stat().st_mode | 0o055)
-    command = [tool("setpriv", "util-linux"), "--reuid=65534", "--regid=65534", "--clear-groups", f"--inh-caps={capabilities}",
-               f"--ambient-caps={capabilities}", f"--bounding-set={capabilities}", sys.executable, "-c", WORK, str(directory), netns]  # fmt: skip
+    command = [
+        tool("setpriv", "util-linux"),
+        "--reuid=65534",
+        "--regid=65534",
+        "--clear-groups",
+        f"--inh-caps={capabilities}",
+        f"--ambient-caps={capabilities}",
+        f"--bounding-set={capabilities}",
+        sys.executable,
+        "-c",
+        WORK,
+        str(directory),
+        netns,
+    ]
     return subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
 
 

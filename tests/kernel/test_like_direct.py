@@ -4,8 +4,8 @@
                   n1 --+-- router ====== gateway --- servers
                   n2 --+          tunnel
 
-Only the tunnel in the middle has a smaller MTU, so neither end knows of it. n1 also has a smaller MTU on its own route, as a host
-has that runs the tunnel itself. No node has a default route.
+Only the tunnel in the middle has a smaller MTU, so neither end knows of it. n1 also has a smaller MTU on its own route, as a
+host has that runs the tunnel itself. No node has a default route.
 """
 
 from __future__ import annotations

@@ -158,6 +158,9 @@ def test_entering_another_namespace_needs_the_capability(other: str) -> None:
 
 
 def test_importing_the_package_loads_no_libnl() -> None:
-    script = "import pyminuteman.ipvs, sys; print([line for line in open('/proc/self/maps') if 'libnl' in line or '_native' in line])"
+    script = (
+        "import pyminuteman.ipvs, sys; "
+        "print([line for line in open('/proc/self/maps') if 'libnl' in line or '_native' in line])"
+    )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"

@@ -1,4 +1,7 @@
-"""What operators ask of real daemons on a real kernel: the verbs that look, those that change something, and the archive for a diagnosis."""
+"""What operators ask of real daemons on a real kernel.
+
+The tests cover the verbs that look, those that change something, and the archive for a diagnosis.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,8 @@ COMMAND = [sys.executable, "-m", "pyminuteman"]
 
 def vips(cluster: DaemonCluster, node: int, *names: str) -> str:
     return "".join(
-        f'[[vip]]\nlisten = "tcp://{name}:80"\nscheduler = "rr"\n[[vip.backend]]\naddress = "{cluster.address(node)}"\nport = {PORT}\n'
+        f'[[vip]]\nlisten = "tcp://{name}:80"\nscheduler = "rr"\n[[vip.backend]]\naddress = "{cluster.address(node)}"\n'
+        f"port = {PORT}\n"
         for name in names
     )
 

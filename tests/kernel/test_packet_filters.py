@@ -44,8 +44,15 @@ def asks() -> Iterator[dict[str, Ask]]:
         for place, name, net in ((backend, "b", 5), (client, "c", 6)):
             ip(f"link add {name}0 type veth peer name {name}1 netns {place.path.split('/')[4]}", f"link set {name}0 up",
                f"addr add 10.{net}.0.1/24 dev {name}0", f"addr add fd0{net}::1/64 dev {name}0 nodad")  # fmt: skip
-            place.run(partial(ip, f"link set {name}1 up", f"addr add 10.{net}.0.2/24 dev {name}1",
-                              f"addr add 10.{net}.0.3/24 dev {name}1", f"addr add fd0{net}::2/64 dev {name}1 nodad"))  # fmt: skip
+            place.run(
+                partial(
+                    ip,
+                    f"link set {name}1 up",
+                    f"addr add 10.{net}.0.2/24 dev {name}1",
+                    f"addr add 10.{net}.0.3/24 dev {name}1",
+                    f"addr add fd0{net}::2/64 dev {name}1 nodad",
+                )
+            )
         client.run(partial(ip, "route add default via 10.6.0.1", "route add default via fd06::1"))
         for address, text in (("10.5.0.2", b"one"), ("10.5.0.3", b"two"), ("fd05::2", b"six")):
             stack.enter_context(backend.run(partial(Greeter, address, 8080, text)))

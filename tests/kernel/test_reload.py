@@ -1,4 +1,7 @@
-"""Daemons that read their configuration again under traffic: what changes counts, and what does not change is not written to any kernel."""
+"""Daemons that read their configuration again under traffic.
+
+What changes counts, and what does not change is not written to any kernel.
+"""
 
 from __future__ import annotations
 

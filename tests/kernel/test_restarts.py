@@ -102,7 +102,10 @@ def test_peers_keep_backends_on_a_restart_and_drop_them_on_a_leave(cluster: Daem
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert (done.returncode, done.stderr) == (
         0,
-        "tcp://11.0.0.1:80 will be removed, because only n0 defines it\nthis node has left the cluster, and its daemon has ended\n",
+        (
+            "tcp://11.0.0.1:80 will be removed, because only n0 defines it\n"
+            "this node has left the cluster, and its daemon has ended\n"
+        ),
     )
     assert cluster.wait_ended(0) == exit_codes.LEFT
     cluster.wait_until(lambda: rows(cluster, 1) == {}, "what it said is gone")

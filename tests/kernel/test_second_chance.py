@@ -1,4 +1,7 @@
-"""What clients see when a backend goes bad, with each packet filter. nftables has IPVS beside it only under `make test-qemu`."""
+"""What clients see when a backend goes bad, with each packet filter.
+
+nftables has IPVS beside it only under `make test-qemu`.
+"""
 
 from __future__ import annotations
 
@@ -67,8 +70,10 @@ BOTH, RESCUED = ["n1", "n2"], ["n2", "n2"]
 CLIENTS = {"host": HOST, "container": CONTAINER, "outside": OUTSIDE}
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
 REPEAT_SECONDS = 0.99
-"""A client's own timer repeats no SYN sooner, so a retried connection that took less was nudged. A busy machine can spoil any one
-try, and tests therefore wait until one succeeds."""
+"""A client's own timer repeats no SYN sooner, so a retried connection that took less was nudged.
+
+A busy machine can spoil any one try, and tests therefore wait until one succeeds.
+"""
 MISSED = "second_chance_missed_nudges_total"
 LOW_PORTS = count(80)
 TOTAL_RETRANSMISSIONS = struct.Struct("100xI")
@@ -405,7 +410,8 @@ def test_a_routed_backend_is_ejected_by_probes_alone(site: Site) -> None:
         first, _ = (site.serve(node, 4, port, "0.0.0.0") for node in (FIRST, SECOND))  # noqa: S104 - its own address and the VIP
         site.claim(4, port, (FIRST, SECOND), 'scheduler = "rr"\nforward = "route"')
         until(lambda: site.who(4, port, (OUTSIDE, OUTSIDE)) == BOTH, "both serve")
-        # A server does not see a probe, but its host does: one that was answered ends with a reset to the backend's own address.
+        # A server does not see a probe, but its host does: one that was answered ends with a reset to the backend's own
+        # address.
         with site.cluster.namespaces.inside(FIRST):
             packets = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP))
         packets.bind((site.address(FIRST, 4), 0))

@@ -38,11 +38,17 @@ def test_no_output_has_a_secret(tmp_path) -> None:
     files.mkdir()
     with DaemonCluster(1, tmp_path, settings={"log.level": "debug", "health.check": f"http:/?{MARK}"}) as cluster:
         for number, check in enumerate(VALID + INVALID):
-            text = f'[[vip]]\nlisten = "tcp://11.0.1.{number}:80"\nbackend = [{{ address = "{cluster.address(0)}" }}]\ncheck = {check}\n'
+            text = (
+                f'[[vip]]\nlisten = "tcp://11.0.1.{number}:80"\nbackend = [{{ address = "{cluster.address(0)}" }}]\n'
+                f"check = {check}\n"
+            )
             (files / f"{number}.toml").write_text(text.replace("MARK", MARK))
         (files / "table.toml").write_text(f'[vip]\ncheck = "http:/?{MARK}"\n')
         config = cluster.directory(0) / "config.toml"
-        more = f'[[source]]\nname = "more"\nplace = "file:{files}"\nhealth.check = {VALID[3]}\n[[source]]\nname = "p"\nplace = "push:"\n'
+        more = (
+            f'[[source]]\nname = "more"\nplace = "file:{files}"\nhealth.check = {VALID[3]}\n[[source]]\nname = "p"\n'
+            'place = "push:"\n'
+        )
         config.write_text(config.read_text() + more.replace("MARK", MARK))
         cluster.say(0, document(cluster, 0))
         cluster.start([0])

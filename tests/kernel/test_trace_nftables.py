@@ -1,4 +1,7 @@
-"""``minuteman trace`` and ``doctor`` with nftables and iptables-nft, which have IPVS beside them only under `make test-qemu`."""
+"""``minuteman trace`` and ``doctor`` with nftables and iptables-nft.
+
+These have IPVS beside them only under `make test-qemu`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Backends of which nobody can tell, on the kernel's own IPVS: on a host without a daemon, and on one that died before a daemon began."""
+"""Backends of which nobody can tell, on the kernel's own IPVS.
+
+They are on a host without a daemon, and on one that died before a daemon began.
+"""
 
 from __future__ import annotations
 

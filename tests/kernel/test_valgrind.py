@@ -17,7 +17,8 @@ SCRIPT = """
 from pyminuteman.ipvs import *
 
 tables = [
-    {Service.tcp(f"11.0.0.{n}", 80): [Destination(f"10.0.{n}.{m}", 80, turn + 1) for m in range(1, 30 + turn)] for n in range(1, 5)}
+    {Service.tcp(f"11.0.0.{n}", 80): [Destination(f"10.0.{n}.{m}", 80, turn + 1) for m in range(1, 30 + turn)] \
+for n in range(1, 5)}
     for turn in range(3)
 ]
 with IPVSTable(scope=Scope.everything()) as table:
@@ -31,7 +32,8 @@ with IPVSTable(scope=Scope.everything()) as table:
     table.zero()
     assert table.connections() == []
     try:
-        table.apply(Plan.of([AddService(next(iter(tables[0])))] * 600 + [AddDestination(Service.fwmark(9), Destination("10.0.0.1", 0))]))
+        table.apply(Plan.of([AddService(next(iter(tables[0])))] * 600 + \
+[AddDestination(Service.fwmark(9), Destination("10.0.0.1", 0))]))
     except ApplyError as error:
         str(error)
     assert table.snapshot() == Snapshot.of(tables[0])

@@ -1,4 +1,7 @@
-"""A VIP's own check, and the settings that choose among its backends, as clients see them. Three daemons have default settings."""
+"""A VIP's own check, and the settings that choose among its backends, as clients see them.
+
+Three daemons have default settings.
+"""
 
 from __future__ import annotations
 

@@ -542,7 +542,7 @@ async def test_a_lease_that_is_lost_twice_is_replaced_twice(monkeypatch: pytest.
         await until_async(lambda: seen(other) == {"a": b"1", "b": b"2"})
 
 
-# -- sizes, strangers, settings -------------------------------------------------------------------------------------------------
+# -- sizes, strangers, settings ------------------------------------------------------------------------------------------------
 
 
 async def test_a_large_write_is_split_into_transactions() -> None:

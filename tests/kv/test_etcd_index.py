@@ -44,8 +44,8 @@ def test_keys_are_read_as_they_are_written(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "key", [b"", b"own", b"own/xyz/a", b"own/" + b"01" * 16, b"own/" + b"01" * 16 + b"/", b"shared/set/", b"shared/bag/a", b"else/a",
-            b"lives/x", b"own/" + b"01" * 16 + b"/\xff", b"own/" + b"01" * 16 + b"/" + b"x" * 256]
+    "key", [b"", b"own", b"own/xyz/a", b"own/" + b"01" * 16, b"own/" + b"01" * 16 + b"/", b"shared/set/", b"shared/bag/a",
+            b"else/a", b"lives/x", b"own/" + b"01" * 16 + b"/\xff", b"own/" + b"01" * 16 + b"/" + b"x" * 256]
 )  # fmt: skip
 def test_other_keys_are_not_ours(key: bytes) -> None:
     with pytest.raises(RemoteStoreError):

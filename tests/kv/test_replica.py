@@ -1,4 +1,4 @@
-"""Replicas that talk over a network that the test holds in its hands: what is told, what is compared, what goes and what comes back."""
+"""Replicas that talk over a network that the test controls: what is told, what is compared, what goes and what comes back."""
 
 from __future__ import annotations
 

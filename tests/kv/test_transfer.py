@@ -1,4 +1,7 @@
-"""Exports that are none: what is wrong is named, and nothing is changed. (Those that are right are in the contract of stores.)"""
+"""Exports that are none: what is wrong is named, and nothing is changed.
+
+Those that are right are in the contract of stores.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The gossip engine on memberships that talk through memory, in trio's jumping time; only disks take time that does not jump."""
+"""The gossip engine on memberships that talk through memory, in trio's jumping time.
+
+Only disks take time that does not jump.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the tests of the membership core share: small builders, readers of steps, and a handful of nodes on a clock moved by hand."""
+"""What the tests of the membership core share: small builders, readers of steps, and a few nodes on a clock moved by hand."""
 
 from __future__ import annotations
 

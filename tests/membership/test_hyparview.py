@@ -427,7 +427,10 @@ def test_a_heartbeat_answers_no_join_and_fills_no_full_view() -> None:
 
 @pytest.mark.parametrize(("interval_ms", "boot"), [(150, make_boot(1)), (300, b"another")])
 def test_a_neighbour_that_asks_for_a_link_has_lost_the_one_we_believed_in(interval_ms: int, boot: bytes) -> None:
-    """It may have accused us in a message that was lost: only a new link, and so a new version of our record, shows that we live."""
+    """It may have accused us in a message that was lost.
+
+    Only a new link, and so a new version of our record, shows that we live.
+    """
     setting = Setting([1])
     steps = setting.views.on_neighbor(Neighbor(1, Priority.LOW, interval_ms), make_peer(1), boot)
     assert said(steps, NeighborReply, to=1)[0].accepted

@@ -1,4 +1,7 @@
-"""Multicast: each packet delivered once, along the tree, and what the tree lost is asked for. Sections are the module's rules."""
+"""Multicast: each packet delivered once, along the tree, and what the tree lost is asked for.
+
+Sections are the module's rules.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The pulse on real sockets, beside a neighbour that is this test: what it says, what it answers, when it wakes the loop, when it is silent."""
+"""The pulse on real sockets, beside a neighbour that is this test.
+
+The tests cover what it says, what it answers, when it wakes the loop, when it is silent.
+"""
 
 from __future__ import annotations
 

@@ -58,7 +58,10 @@ def test_a_state_directory_is_locked_by_one_process(tmp_path: Path) -> None:
     with StateDirectory(tmp_path):
         with pytest.raises(ConfigurationError, match="another process uses this state directory"):
             StateDirectory(tmp_path)
-        script = f"from pathlib import Path; from pyminuteman.membership.state_directory import *; StateDirectory(Path({str(tmp_path)!r}))"
+        script = (
+            "from pathlib import Path; from pyminuteman.membership.state_directory import *; "
+            f"StateDirectory(Path({str(tmp_path)!r}))"
+        )
         done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
         assert "another process" in done.stderr
     with StateDirectory(tmp_path) as state:

@@ -1,4 +1,6 @@
-"""Ten nodes, each in a network namespace of its own: real processes, sockets and links. Skipped without root or iproute2, but under CI.
+"""Ten nodes, each in a network namespace of its own: real processes, sockets and links.
+
+Skipped without root or iproute2, but under CI.
 
 The tests assert what happens and what does not. benchmarks/membership measures how fast.
 """

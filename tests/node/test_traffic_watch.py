@@ -1,4 +1,7 @@
-"""The kernel's rates are sampled every ten seconds; what cannot be read leaves a gap; and whose services they are learns what there is."""
+"""The kernel's rates are sampled every ten seconds; what cannot be read leaves a gap.
+
+Whose services they are learns what there is.
+"""
 
 from __future__ import annotations
 

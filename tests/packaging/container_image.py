@@ -1,7 +1,8 @@
 """The real image, and its page as typed. It takes root, some minutes, and packages from the network.
 
-`make test-install` runs this; by its name `make test` does not collect it. No registry is asked: the base is bootstrapped here. A guest has
-no network, so one engine builds the image on this machine, and another runs it in the guest, where this file is the program.
+`make test-install` runs this; by its name `make test` does not collect it. No registry is asked: the base is bootstrapped here.
+A guest has no network, so one engine builds the image on this machine, and another runs it in the guest, where this file is the
+program.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The release on Debians that have just been installed, without compilers. It takes root, some minutes, and packages from the network.
+"""The release on Debians that have just been installed, without compilers.
+
+It takes root, some minutes, and packages from the network.
 
 `make test-install` runs this; by its name `make test` does not collect it.
 """
@@ -40,8 +42,8 @@ def debian(suite: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pat
     left_out = [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")]
     keep_lists = "--skip=cleanup/apt/lists"
     run(
-        tool("mmdebstrap"), "--variant=apt", "--include=python3-venv,passwd", "--dpkgopt=force-unsafe-io", *left_out, keep_lists,
-        suite, directory,
+        tool("mmdebstrap"), "--variant=apt", "--include=python3-venv,passwd", "--dpkgopt=force-unsafe-io", *left_out,
+        keep_lists, suite, directory,
     )  # fmt: skip
     (directory / "etc/resolv.conf").write_bytes(Path("/etc/resolv.conf").read_bytes())
     yield directory
@@ -100,7 +102,10 @@ def test_the_package_needs_few_others(debian: Path, shell: Shell, package: Path)
 def test_the_documented_steps_work(
     suite: str, debian: Path, shell: Shell, package: Path, request: pytest.FixtureRequest
 ) -> None:
-    """README's line for Debian, or the tutorial's, and then all that it and the pages for operators have one type, on a kernel with IPVS."""
+    """README's line for Debian, or the tutorial's, and then all that it and the pages for operators have one type.
+
+    It all runs on a kernel with IPVS.
+    """
     require_guest(request.config)
     (install,) = re.findall(r"(?m)^(sudo apt install \./minuteman_\S+)", (ROOT / "README.md").read_text())
     if suite == "trixie":
@@ -136,7 +141,8 @@ def test_two_docker_hosts(debian: Path, shell: Shell, package: Path, request: py
     tools = "busybox-static curl iproute2 procps unbound"
     client = "$(apt-cache pkgnames docker-cli)"  # Debian 13 has it apart from the engine
     shell(
-        f"apt-get install -y --no-install-recommends /srv/minuteman.deb docker.io {client} docker-compose {tools} dbus systemd-resolved"
+        f"apt-get install -y --no-install-recommends /srv/minuteman.deb docker.io {client} docker-compose {tools} "
+        "dbus systemd-resolved"
     )
     shell("update-alternatives --set iptables /usr/sbin/iptables-legacy")  # the guest's kernel has no nftables
     shell("update-alternatives --set ip6tables /usr/sbin/ip6tables-legacy")

@@ -1,6 +1,7 @@
 """Carries out the page on upgrades, on a machine with the older package: python -m tests.packaging.life_of_a_package DIRECTORY
 
-The directory has the packages that the page names. It runs in a guest kernel, where upgrade_page.py starts it. What is the machine's is in memory.
+The directory has the packages that the page names. It runs in a guest kernel, where upgrade_page.py starts it. What is the
+machine's is in memory.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ systemd-analyze verify --man=yes minuteman.service
 dpkg --verify minuteman
 getent passwd minuteman | grep :/var/lib/minuteman:
 install -d /var/lib/minuteman
-printf '[[vip]]\\nlisten = "tcp://198.18.0.1:80"\\nbackend = [{{ address = "10.61.0.1", port = 8080 }}]\\n' > /etc/minuteman/vips.d/web.toml
+printf '[[vip]]\\nlisten = "tcp://198.18.0.1:80"\\nbackend = [{{ address = "10.61.0.1", port = 8080 }}]\\n' \
+> /etc/minuteman/vips.d/web.toml
 minuteman init
 minuteman ipvs list | grep 198.18.0.1:80
 """

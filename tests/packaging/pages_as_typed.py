@@ -1,4 +1,6 @@
-"""README.md, the tutorial, and the pages for operators and for those who move here as typed, on machines with a fresh Debian and the release.
+"""README.md, the tutorial, and the pages for operators and for those who move here as typed.
+
+They run on machines with a fresh Debian and the release.
 
 ``python -m tests.packaging.pages_as_typed ROOT [docker]``
 
@@ -45,7 +47,8 @@ BOOT: Final = """
 set -e
 systemctl is-system-running --wait || true
 ip route add default via 10.0.0.254
-mkdir -p /run/image/bin /run/image/tmp; cp /bin/busybox /run/image/bin; ln -s busybox /run/image/bin/sh; ln -s busybox /run/image/bin/wget
+mkdir -p /run/image/bin /run/image/tmp; cp /bin/busybox /run/image/bin; ln -s busybox /run/image/bin/sh; \
+ln -s busybox /run/image/bin/wget
 tar -C /run/image -c . | docker import - busybox
 """
 GLOBAL_SERVER: Final = (

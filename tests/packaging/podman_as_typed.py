@@ -2,7 +2,8 @@
 
 ``python -m tests.packaging.podman_as_typed ROOT``
 
-ROOT is the root directory of a Debian 13, with the package and Podman installed. It runs in a guest kernel, where fresh_debian.py starts it.
+ROOT is the root directory of a Debian 13, with the package and Podman installed. It runs in a guest kernel, where
+fresh_debian.py starts it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ set -e
 systemctl is-system-running --wait || true
 ip route add default via 10.0.0.254
 printf '[network]\\nfirewall_driver = "iptables"\\n[containers]\\npids_limit = 0\\n' > /etc/containers/containers.conf
-printf '[storage]\\ndriver = "vfs"\\nrunroot = "/run/containers/storage"\\ngraphroot = "/var/lib/containers/storage"\\n' > /etc/containers/storage.conf
+printf '[storage]\\ndriver = "vfs"\\nrunroot = "/run/containers/storage"\\ngraphroot = "/var/lib/containers/storage"\\n' \
+> /etc/containers/storage.conf
 mkdir -p /run/image/bin /run/image/www; cp /bin/busybox /run/image/bin; echo hello > /run/image/www/index.html
 tar -C /run/image -c . | podman import - web
 """

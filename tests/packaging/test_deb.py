@@ -1,4 +1,7 @@
-"""The Debian package: what it holds, and that it works on top of this machine's system, in a guest. `make test-install` tries more."""
+"""The Debian package: what it holds, and that it works on top of this machine's system, in a guest.
+
+`make test-install` tries more.
+"""
 
 from __future__ import annotations
 

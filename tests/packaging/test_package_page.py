@@ -15,7 +15,10 @@ def _tools(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_links_and_pictures_of_the_repository_are_left_out() -> None:
     from package_page import description  # noqa: PLC0415
 
-    text = "# x\n\n![a picture](docs/x.svg)\n\nSee [how](docs/x.md) ([why](y.md)) and [trio](https://trio.example/).\n\n## How fast\n"
+    text = (
+        "# x\n\n![a picture](docs/x.svg)\n\nSee [how](docs/x.md) ([why](y.md)) and [trio](https://trio.example/).\n\n"
+        "## How fast\n"
+    )
     page = description(text)
     assert page.startswith("# x\n\nSee how and [trio](https://trio.example/).\n\n## Manual\n")
     assert "fast" not in page

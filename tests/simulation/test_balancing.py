@@ -1,5 +1,6 @@
-"""Nothing that works is lost to ignorance, and nothing dead is kept, in a hundred worlds; and each fault that was there is found when it is
-put back.
+"""Nothing that works is lost to ignorance, and nothing dead is kept, in a hundred worlds.
+
+Each fault that was there is found when it is put back.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Each checker is believed because it finds the one thing that a stand-in does wrong, and nothing in one that does all right."""
+"""Each checker is believed because it finds the one thing that a stand-in does wrong, and nothing in a correct one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deaths that take the only links between halves of a cluster with them are known to both halves as soon as other deaths are."""
+"""Deaths that take the only links between halves of a cluster with them are known to both halves as soon as other deaths."""
 
 from __future__ import annotations
 

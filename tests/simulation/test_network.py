@@ -1,4 +1,4 @@
-"""The network, the clocks and the story of a simulation: faults come as often as they are asked for, and within their bounds."""
+"""The network, the clocks and the story of a simulation: faults come as often as asked for, and within their bounds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The cluster, from two hundred seeds (`make simulate` has more): one test a family of trouble. A seed that fails is told as a story, with how to replay it."""
+"""The cluster, from two hundred seeds (`make simulate` has more): one test a family of trouble.
+
+A seed that fails is told as a story, with how to replay it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The store rides on simulated nodes through the same troubles as the membership: deaths, restarts, freezes, partitions, losses."""
+"""The store rides on simulated nodes through the membership's troubles: deaths, restarts, freezes, partitions, losses."""
 
 from __future__ import annotations
 

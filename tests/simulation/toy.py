@@ -1,6 +1,7 @@
 """A stand-in for the core: everybody is linked to everybody, and says everything every tenth of a second.
 
-Right on a clean network and for few nodes, which is what tests of the simulation need; subclasses in the tests are wrong on purpose.
+Right on a clean network and for few nodes, which is what tests of the simulation need; subclasses in the tests are wrong on
+purpose.
 """
 
 from __future__ import annotations

@@ -26,7 +26,10 @@ _LEAST_NODES: Final = 5
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """The command line; returns the exit code: 0, 1 for findings, 69 where there is no kernel for it, 130 when it was interrupted."""
+    """The command line.
+
+    Returns the exit code: 0, 1 for findings, 69 where there is no kernel for it, 130 when it was interrupted.
+    """
     parser = argparse.ArgumentParser(
         prog="soak", description="An hour of churn on a cluster of real daemons, with checkers on."
     )

@@ -1,7 +1,7 @@
 """What nodes' kernels hold, read by this library and by ipvsadm; and somebody else who changes it: ipvsadm.
 
-/proc/net/ip_vs would need neither, but it leaves services out where several namespaces have more than a page of them: going on after a
-page, Linux 6.1 counts the services of all namespaces, and at the beginning of one those of its own.
+/proc/net/ip_vs would need neither, but it leaves services out where several namespaces have more than a page of them: going on
+after a page, Linux 6.1 counts the services of all namespaces, and at the beginning of one those of its own.
 """
 
 from __future__ import annotations
@@ -100,7 +100,10 @@ class Kernels:
 
 
 def parse_rules(lines: Iterable[str], names: dict[str, str]) -> dict[str, Held]:
-    """What ``ipvsadm -Sn`` says: ``-A -t 11.0.0.1:80 -s wlc``, then ``-a -t 11.0.0.1:80 -r 10.61.0.2:8000 -m -w 1`` for each destination."""
+    """What ``ipvsadm -Sn`` says.
+
+    That is ``-A -t 11.0.0.1:80 -s wlc``, then ``-a -t 11.0.0.1:80 -r 10.61.0.2:8000 -m -w 1`` for each destination.
+    """
     schedulers: dict[str, str] = {}
     rows: dict[str, set[tuple[str, int]]] = {}
     for words in map(str.split, lines):

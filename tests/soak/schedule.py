@@ -1,8 +1,8 @@
 """What is done when, from a seed alone. Pure.
 
-Rounds follow each other; each begins when all kernels are as they should be. In a round a few scenarios run beside each other, each on
-nodes of its own, so that the order in which their steps come does not matter. They come from a shuffled deck: none comes again before all
-were there. What a scenario leaves (a node that is down, a drain) a later round takes back.
+Rounds follow each other; each begins when all kernels are as they should be. In a round a few scenarios run beside each other,
+each on nodes of its own, so that the order in which their steps come does not matter. They come from a shuffled deck: none
+comes again before all were there. What a scenario leaves (a node that is down, a drain) a later round takes back.
 
 Node 0 is never disturbed: there the steady client is. Those that are unreachable at a time are never more than a minority.
 """

@@ -1,4 +1,7 @@
-"""One soak: rounds of disturbances, each followed by a wait until all kernels are as they should be, with the checkers on throughout."""
+"""One soak: rounds of disturbances, each followed by a wait until all kernels are as they should be.
+
+The checkers are on throughout.
+"""
 
 from __future__ import annotations
 
@@ -31,13 +34,19 @@ from tests.soak.steps import Kind, Step
 from tests.soak.world import World, difference
 
 CONVERGENCE_SECONDS: Final = 60.0
-"""An audit (12 s), a drain (2 s) and detection take twenty, as much as a retry after a full disk; the rest is for a busy machine."""
+"""An audit (12 s), a drain (2 s) and detection take twenty, as much as a retry after a full disk.
+
+The rest is for a busy machine.
+"""
 DETECTION_SECONDS: Final = 5.0
 API_SECONDS: Final = 10.0
 REST_SECONDS: Final = 14.0
 """An audit of every daemon is within it."""
 QUIET_SECONDS: Final = 3.0
-"""A daemon that has changed its kernel sees to the host, and says so: for so long nobody has to have said so before a rest begins."""
+"""A daemon that has changed its kernel sees to the host, and says so.
+
+For so long nobody has to have said so before a rest begins.
+"""
 REST_EVERY_ROUNDS: Final = 8
 START_SECONDS: Final = 300.0
 REQUESTS_PER_SECOND: Final = 10.0
@@ -57,7 +66,7 @@ _now = time.perf_counter
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What is wanted: minutes of churn, nodes, the seed of the schedule, and by how much deadlines are longer on a busy machine."""
+    """What is wanted: minutes of churn, nodes, the seed of the schedule, and how much a busy machine stretches deadlines."""
 
     minutes: float
     nodes: int
@@ -201,8 +210,8 @@ class Soak:
             self._compare_with_ipvsadm()
             answered = sum(self._client.answers.values())
             self.say(
-                f"{self._clock()}  round {self.rounds} has settled {self.convergence.times[-1]:.1f} s after its last disturbance; "
-                f"{answered} requests answered, {self.failed} failed, {len(self.findings)} findings"
+                f"{self._clock()}  round {self.rounds} has settled {self.convergence.times[-1]:.1f} s after its last "
+                f"disturbance; {answered} requests answered, {self.failed} failed, {len(self.findings)} findings"
             )
 
     def _compare_with_ipvsadm(self) -> None:
@@ -367,7 +376,8 @@ class Soak:
 def _memory_of(pid: int) -> tuple[int, int]:
     """KiB of a process's memory that is of no file, and how many descriptors it has.
 
-    What it still shares with the process that it was forked from is counted too: that becomes its own page by page, and is no growth.
+    What it still shares with the process that it was forked from is counted too: that becomes its own page by page, and is no
+    growth.
     """
     kib = next(
         int(line.split()[1]) for line in Path(f"/proc/{pid}/status").read_text().splitlines() if line.startswith("RssAnon:")

@@ -170,7 +170,10 @@ class Stage:
         self.cluster.say(node, _toml(self.cluster.address(node), document))
 
     def _mark(self, step: Step, node: int) -> None:
-        """By way of the node itself or of node 0, and the same way for the same node: who takes a mark back has to have heard of it."""
+        """By way of the node itself or of node 0, and the same way for the same node.
+
+        Who takes a mark back has to have heard of it.
+        """
         via = node if node % 2 else 0
         backend = {"backend": f"{self.cluster.address(node)}:{step.port}", "vip": f"tcp://{step.vip}"}
         body: dict[str, Any]

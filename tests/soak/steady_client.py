@@ -1,4 +1,7 @@
-"""A client on node 0 that asks the steady VIP at a steady rate, and finds out for each failure which backend the kernel had chosen."""
+"""A client on node 0 that asks the steady VIP at a steady rate.
+
+It finds out for each failure which backend the kernel had chosen.
+"""
 
 from __future__ import annotations
 

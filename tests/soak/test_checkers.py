@@ -70,7 +70,10 @@ def test_requests(failure: Failure, is_found: bool) -> None:
         f"{TIME} ERROR a fault in pyminuteman, please report it",
         f"{TIME} CRITICAL x",
         f"{TIME} INFO sync_failed: -A -t 11.0.0.1:80: No such file or directory",
-        f"{TIME} INFO sync_failed: /x/ledger.json cannot be written: No space left on device; no service is added until it can be",
+        (
+            f"{TIME} INFO sync_failed: /x/ledger.json cannot be written: No space left on device; "
+            "no service is added until it can be"
+        ),
         f"{TIME} INFO held_back: 3 of 4 destinations would be lost",
         f"{TIME} INFO host: no iptables",
     ],
@@ -81,7 +84,10 @@ def test_logs(line: str) -> None:
 
 def test_expected_log_lines_are_allowed_and_counted() -> None:
     checker = Logs()
-    full = f"{TIME} INFO sync_failed: /x/ledger.json cannot be written: No space left on device; no service is added until it can be\n"
+    full = (
+        f"{TIME} INFO sync_failed: /x/ledger.json cannot be written: No space left on device; "
+        "no service is added until it can be\n"
+    )
     assert checker.read(2, full, frozenset({"full disk"})) == []
     assert list(checker.allowed.values()) == [1]
     assert checker.read(2, f"{TIME} INFO sync: 1 service added\n{TIME} WARNING state: x\n{TIME} INFO na") == []

@@ -1,13 +1,17 @@
-"""What each node's kernel should hold, by what was done to the cluster: written from the documentation, not from the daemon's code. Pure.
+"""What each node's kernel should hold, by what was done to the cluster.
 
-1. A VIP is what all nodes together say of it: each its own backends. A node that has left, or is unreachable, is without its backends.
+It is written from the documentation, not from the daemon's code. Pure.
+
+1. A VIP is what all nodes together say of it: each its own backends. A node that has left, or is unreachable, is without its
+   backends.
 2. An operator's drain is weight 0; an operator's weight stands in place of the source's.
 3. A service that would lose all its backends keeps those that are unreachable, as long as what is said of them counts: a lease.
 4. A broken text changes nothing, an empty one takes everything back.
 5. A service that somebody else has made stands as it was made, also where it is in the way of ours.
 
-While a lease runs more than one table is right: so what is expected are alternatives. A node that has lost its state is another one at
-the same address, and what it said before counts for a lease: it may not say anything else before that is over (the schedule sees to it).
+While a lease runs more than one table is right: so what is expected are alternatives. A node that has lost its state is another
+one at the same address, and what it said before counts for a lease: it may not say anything else before that is over (the
+schedule sees to it).
 """
 
 from __future__ import annotations

@@ -292,7 +292,7 @@ def test_where_instances_disagree_the_first_has_it() -> None:
     assert gone.vips[0].settings.scheduler == "rr", "nobody is there to decide it"
 
 
-# -- by mapping, and between services -------------------------------------------------------------------------------------------
+# -- by mapping, and between services ------------------------------------------------------------------------------------------
 
 
 def test_a_mapped_service_needs_no_tag_and_its_tags_say_nothing() -> None:
@@ -354,7 +354,7 @@ def test_of_two_entries_at_one_place_the_one_that_takes_connections_counts(ill: 
     assert tagged(instance(1, weight=0)).vips[0].backends == (Backend("10.0.0.1", 8080, 0),)
 
 
-# -- what is wrong, and what was there before -----------------------------------------------------------------------------------
+# -- what is wrong, and what was there before ----------------------------------------------------------------------------------
 
 VIP = "vip=tcp://11.0.0.1:80"
 KEY = VIPKey.tcp("11.0.0.1", 80)
@@ -427,7 +427,7 @@ def test_more_backends_than_a_vip_can_have_leave_it_as_it_is(monkeypatch: pytest
     assert (state.vips, state.unknown, reasons(state)) == ((), {KEY}, "service web: too many")
 
 
-# -- what the token may not see -------------------------------------------------------------------------------------------------
+# -- what the token may not see ------------------------------------------------------------------------------------------------
 
 
 def seen(

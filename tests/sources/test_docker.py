@@ -1,4 +1,7 @@
-"""VIPs of containers: one suite, for a double of the engine's API and for a real dockerd; and what only a double can be asked for."""
+"""VIPs of containers: one suite, for a double of the engine's API and for a real dockerd.
+
+Some tests ask for what only a double can do.
+"""
 
 from __future__ import annotations
 
@@ -212,7 +215,10 @@ async def test_an_engine_that_was_stopped_stays_so(dockerd: RealEngine) -> None:
 
 @pytest.fixture
 def lan(running_dockerd: Dockerd) -> Iterator[str]:
-    """A network whose containers have addresses on an Ethernet segment of their host. For ipvlan see tests/examples/test_docker_example.py."""
+    """A network whose containers have addresses on an Ethernet segment of their host.
+
+    For ipvlan see tests/examples/test_docker_example.py.
+    """
     ip = [*running_dockerd.inside, "ip", "link"]
     subprocess.run([*ip, "add", "name", "lan0", "type", "bridge"], check=True)
     running_dockerd.docker("network", "create", "--driver=macvlan", "--subnet=10.9.0.0/24", "--opt=parent=lan0", "lan")

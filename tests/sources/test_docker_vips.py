@@ -168,24 +168,29 @@ def test_containers_become_backends(labels: dict[str, str], options: dict[str, A
 @pytest.mark.parametrize(
     ("labels", "options", "said"),
     [
-        (VIP, {"published": {}, "exposed": ["80/tcp"]}, "minuteman.port: other hosts cannot reach 172.17.0.2:80: publish the port (docker run -p 80/tcp)"),
+        (VIP, {"published": {}, "exposed": ["80/tcp"]},
+         "minuteman.port: other hosts cannot reach 172.17.0.2:80: publish the port (docker run -p 80/tcp)"),
         (VIP, {"published": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "80"}]}}, "publish the port"),
-        (VIP, {"published": {}}, "minuteman.port: no suitable port is published: publish the server's port, as in docker run -p 80"),
+        (VIP, {"published": {}},
+         "minuteman.port: no suitable port is published: publish the server's port, as in docker run -p 80"),
         ({"minuteman.vip": "udp://11.0.0.1:53"}, {}, "as in docker run -p 53/udp"),
         ({"VIP_0": "web:80"}, {"published": {}}, "no suitable port is published"),
         (VIP, HOST_NETWORK, "minuteman.port: no suitable port is known: set this label to the server's port, as in 80"),
         (VIP, MACVLAN, "no suitable port is known"),
-        (VIP, {"published": {}, "exposed": ["1/tcp", "2/tcp"]}, "minuteman.port: it has ports 1, 2: set this label to one of them"),
+        (VIP, {"published": {}, "exposed": ["1/tcp", "2/tcp"]},
+         "minuteman.port: it has ports 1, 2: set this label to one of them"),
         (VIP | {"minuteman.port": "web"}, {}, "'web' is not a container port, such as 80 or 53/udp"),
         (VIP | {"minuteman.port": "80/ip"}, {}, "'80/ip' is not a container port"),
         (VIP | {"minuteman.port": "80/udp"}, {}, "80/udp needs a udp VIP"),
-        (VIP | {"minuteman.port": "80"}, {"mode": "container:0123456789abcdef"}, "network of container 0123456789ab: put the labels on that container"),
+        (VIP | {"minuteman.port": "80"}, {"mode": "container:0123456789abcdef"},
+         "network of container 0123456789ab: put the labels on that container"),
         (VIP | {"minuteman.port": "80"}, {"mode": "none", "networks": {}, "published": {}}, "the container has no network"),
         ({"minuteman.vip": "tcp://[fd00::1]:80"}, {}, "needs an IPv6 address, but the container is only reachable at 10.0.0.5"),
         (VIP | {"minuteman.weight": "much"}, {}, "container web: "),
         (VIP | {"minuteman.drain": "soon"}, {}, "minuteman.drain: "),
         ({"minuteman.port": "80"}, {}, "minuteman.port: it belongs to no VIP: add minuteman.vip=tcp://ADDRESS:PORT"),
-        (VIP | {"minuteman.colour": "red"}, {}, "minuteman.colour: there is no such label; valid labels are minuteman.vip, minuteman.name"),
+        (VIP | {"minuteman.colour": "red"}, {},
+         "minuteman.colour: there is no such label; valid labels are minuteman.vip, minuteman.name"),
         ({"minuteman.vip": "tcp://11.0.0.1"}, {}, "until it is fixed, no VIP that it may refer to is removed"),
         ({"minuteman.name": "11.0.0.1:80"}, {}, "minuteman.name: "),
         ({"VIP_0": "tcp://web:80"}, {}, "VIP_0: 'tcp://web:80' has a scheme"),
@@ -321,7 +326,8 @@ def test_containers_with_one_vip_are_its_backends_and_the_first_has_a_say_in_its
     assert [one.port for one in vip.backends] == [1, 2, 3]
     assert (vip.settings.scheduler, vip.settings.drain_seconds) == ("rr", 30)
     assert reasons(state) == (
-        "container c: minuteman.scheduler: 'mh' is ignored for tcp://11.0.0.1:80: using 'rr' from container a: minuteman.scheduler"
+        "container c: minuteman.scheduler: 'mh' is ignored for tcp://11.0.0.1:80: "
+        "using 'rr' from container a: minuteman.scheduler"
     )
 
 
@@ -431,7 +437,8 @@ def test_an_uninspected_container_removes_no_vip() -> None:
         ({"ApiVersion": "1.41", "MinAPIVersion": "1.12"}, "1.41"),
         ({"ApiVersion": "1.24"}, "1.24"),
         ({"ApiVersion": "1.99", "MinAPIVersion": "1.44"}, "1.56"),
-        ({"ApiVersion": "1.99", "MinAPIVersion": "1.90"}, "the engine supports API versions 1.90 to 1.99, but pyminuteman supports 1.24 to 1.56"),
+        ({"ApiVersion": "1.99", "MinAPIVersion": "1.90"},
+         "the engine supports API versions 1.90 to 1.99, but pyminuteman supports 1.24 to 1.56"),
         ({"ApiVersion": "1.18", "MinAPIVersion": "1.12"}, "the engine supports API versions 1.12 to 1.18"),
         ({"ApiVersion": "new"}, "this is not a container engine"),
         ([], "this is not a container engine"),

@@ -32,7 +32,10 @@ def read(directory: str, name: str) -> list[Any]:
 
 
 def operator_state(name: str) -> MesosState:
-    """A file of the operator API, whichever kind it is; the one agent that has a name has the address that its test gives it."""
+    """A file of the operator API, whichever kind it is.
+
+    The one agent that has a name has the address that its test gives it.
+    """
     first, *events = read("dcos-net-master", name)
     if first["type"] == "GET_STATE":
         assert not events

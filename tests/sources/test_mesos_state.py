@@ -1,4 +1,7 @@
-"""The state of a master or agent: what is no state raises, what is not known yet is parked, and events change what they are about."""
+"""The state of a master or agent.
+
+What is no state raises, what is not known yet is parked, and events change what they are about.
+"""
 
 from __future__ import annotations
 

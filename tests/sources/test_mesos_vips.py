@@ -61,9 +61,9 @@ def test_an_address_that_two_frameworks_claim_is_the_earlier_ones(turned: bool) 
     assert [(vip.principal, [backend.port for backend in vip.backends]) for vip in found.vips] == [("omega", [8002, 8003])]
     assert [vip.principal for vip in found.state.rivals] == ["alpha"]
     (problem,) = found.problems
-    assert (
-        str(problem)
-        == "task f-0002/t1: VIP 11.0.0.1:80: tcp://11.0.0.1:80 belongs to framework 'omega'; 'alpha' gets it only if the policy refuses that one"
+    assert str(problem) == (
+        "task f-0002/t1: VIP 11.0.0.1:80: tcp://11.0.0.1:80 belongs to framework 'omega'; "
+        "'alpha' gets it only if the policy refuses that one"
     )
 
 

@@ -1,7 +1,7 @@
 """Container engines for tests: a double of the API, and a real dockerd. Both do the same when asked the same.
 
-The double does what the documentation of the Docker Engine API (1.41) says of ``/version``, ``/networks``, ``/containers`` and ``/events``, and
-``docker events`` of the order in which events come: a stop is ``kill`` with the signal, ``die``, ``stop``.
+The double does what the documentation of the Docker Engine API (1.41) says of ``/version``, ``/networks``, ``/containers`` and
+``/events``, and ``docker events`` of the order in which events come: a stop is ``kill`` with the signal, ``die``, ``stop``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """What documents show of a terminal, to be carried out: commands with the machine they are given on, and what these answer.
 
-A fenced block ``sh`` has commands alone. In a block ``console`` a line such as ``web1# ip address`` is a command to be given on the machine ``web1``, as root; up to the
-next such line follows what it prints. A command goes on behind a backslash, and in a here-document up to its end. In what is printed,
-``...`` stands for any text within a line, and alone for any number of lines; columns are as wide as they are.
+A fenced block ``sh`` has commands alone. In a block ``console`` a line such as ``web1# ip address`` is a command to be given on
+the machine ``web1``, as root; up to the next such line follows what it prints. A command goes on behind a backslash, and in a
+here-document up to its end. In what is printed, ``...`` stands for any text within a line, and alone for any number of lines;
+columns are as wide as they are.
 """
 
 from __future__ import annotations

@@ -21,7 +21,10 @@ _CLONE_NEWNET = 0x40000000
 
 @contextmanager
 def own_namespace() -> Iterator[None]:
-    """The calling thread in an empty network namespace with ``lo`` up, and back at the end; without the right to, a skip (under CI, a failure)."""
+    """The calling thread in an empty network namespace with ``lo`` up, and back at the end.
+
+    Without the right to do that, it is a skip (under CI, a failure).
+    """
     here = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
         try:

@@ -1,7 +1,7 @@
 """Kubernetes clusters for tests: a double of the API, and a real API server. Both are written to, and behave, alike.
 
-The double does what "Kubernetes API Concepts" says of lists, parts of them, watches, bookmarks and versions that are gone; its ``Status`` objects and
-the end of its watches are those of a real server (1.34).
+The double does what "Kubernetes API Concepts" says of lists, parts of them, watches, bookmarks and versions that are gone; its
+``Status`` objects and the end of its watches are those of a real server (1.34).
 """
 
 from __future__ import annotations
@@ -302,7 +302,10 @@ class DoubleCluster:
         elif is_reader and not self._may_read:
             verb, api = "watch" if kind else "list", "" if group == "/api/v1" else "discovery.k8s.io"
             what = f"{collection}.{api}".rstrip(".")
-            said = f'{what} is forbidden: User "minuteman" cannot {verb} resource "{collection}" in API group "{api}" at the cluster scope'
+            said = (
+                f'{what} is forbidden: User "minuteman" cannot {verb} resource "{collection}" in API group '
+                f'"{api}" at the cluster scope'
+            )
             await _refuse(reply, 403, said)
         elif self.groups.get(collection) != group:
             await _refuse(reply, 404, "the server could not find the requested resource")

@@ -5,8 +5,8 @@
          observer ---+-- servers
                      +-- nodes 0, 1, ...
 
-The LAN's addresses are those of docs/how-to/floating-address.md. No client ever asks again for a MAC address that it has learnt,
-so only an announcement can lead it to a new holder, however long a test waits.
+The LAN's addresses are those of docs/how-to/floating-address.md. No client ever asks again for a MAC address that it has
+learnt, so only an announcement can lead it to a new holder, however long a test waits.
 """
 
 from __future__ import annotations
@@ -359,7 +359,7 @@ class Lan:
             return socket.create_connection((address or self.floating, port), seconds)
 
     def greeting(self, client: Host, address: str = "", port: int = 80, seconds: float = 1.0) -> list[str]:
-        """The name of the server that a new connection reaches, and the address that it sees; empty if there is none in time."""
+        """The name of the server that a new connection reaches, and the address it sees; empty if there is none in time."""
         with suppress(OSError), self.connect(client, address, port, seconds) as connection:
             return connection.recv(100).decode().split()
         return []
@@ -433,7 +433,7 @@ class Lan:
 
     @contextmanager
     def staying(self, holder: int) -> Iterator[None]:
-        """Assert that no other machine claims the address during the block, and that the clients' open connections survive it."""
+        """Assert that no other machine claims the address during the block, and the clients' open connections survive it."""
         with ExitStack() as stack:
             connections = [stack.enter_context(self.connect(client)) for client in CLIENTS]
             assert all(connection.recv(100) for connection in connections)

@@ -1,8 +1,8 @@
 """Machines for documents to be tried on: each has namespaces of network, mounts and host name of its own, and a shell of root.
 
-``/etc``, ``/srv`` and ``/var`` are those of the machine that runs the tests, and what is written there stays in memory; ``/run`` is empty.
-So documents can name the places that they mean. What a namespace cannot have is stood in for by the programs in ``stand_ins``, which
-come first in the ``PATH``: ``systemctl`` and ``journalctl`` for the daemon's unit, ``ssh`` and ``scp``.
+``/etc``, ``/srv`` and ``/var`` are those of the machine that runs the tests, and what is written there stays in memory;
+``/run`` is empty. So documents can name the places that they mean. What a namespace cannot have is stood in for by the programs
+in ``stand_ins``, which come first in the ``PATH``: ``systemctl`` and ``journalctl`` for the daemon's unit, ``ssh`` and ``scp``.
 """
 
 from __future__ import annotations
@@ -79,7 +79,8 @@ path=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 _WITH_STAND_INS: Final = """
 mkdir -p run/systemd/system run/minuteman var/lib/minuteman
 cp {root}/tests/support/stand_ins/* usr/local/bin
-exec env -i PATH=$path HOME=/root NO_COLOR=1 MACHINES={directory} MACHINE={name} chroot . sh -c 'cd /srv; exec bash --noprofile --norc'
+exec env -i PATH=$path HOME=/root NO_COLOR=1 MACHINES={directory} MACHINE={name} chroot . \
+sh -c 'cd /srv; exec bash --noprofile --norc'
 """
 # Its own systemd is process 1, and sees only its own cgroups. Container engines need a real root, which chroot does not give.
 _BOOTED: Final = """
@@ -88,9 +89,11 @@ mount -t cgroup2 none sys/fs/cgroup
 mkdir sys/fs/cgroup/{name}-$$; echo $$ > sys/fs/cgroup/{name}-$$/cgroup.procs
 umount sys/fs/cgroup
 pivot_root . mnt; cd /; hash -r; PATH=$path; umount -l /mnt
-env -i container=other unshare --cgroup --pid --fork --kill-child --mount-proc /lib/systemd/systemd < /dev/null > /run/boot.log 2>&1 &
+env -i container=other unshare --cgroup --pid --fork --kill-child --mount-proc /lib/systemd/systemd < /dev/null \
+> /run/boot.log 2>&1 &
 until first=$(pgrep -P $! -x systemd) && test -S /run/systemd/private; do sleep 0.2; done
-exec env -i PATH=$path HOME=/root NO_COLOR=1 nsenter --target $first --pid --mount --cgroup sh -c 'cd /srv; exec bash --noprofile --norc'
+exec env -i PATH=$path HOME=/root NO_COLOR=1 nsenter --target $first --pid --mount --cgroup \
+sh -c 'cd /srv; exec bash --noprofile --norc'
 """
 
 

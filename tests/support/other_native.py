@@ -1,4 +1,7 @@
-"""pytest plugin: take the C modules below $PMM_NATIVE_MODULES in place of the installed ones (tests/csrc builds some with sanitizers)."""
+"""pytest plugin: take the C modules below $PMM_NATIVE_MODULES in place of the installed ones.
+
+tests/csrc builds some with sanitizers.
+"""
 
 from __future__ import annotations
 

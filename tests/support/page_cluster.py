@@ -1,4 +1,4 @@
-"""What a daemon would answer about a cluster that was made up: the JSON of the API, from one seed, and changed as the test says."""
+"""What a daemon would answer about a made-up cluster: the JSON of the API, from one seed, and changed as the test says."""
 
 from __future__ import annotations
 
@@ -67,8 +67,10 @@ class PageCluster:
         self.links = sorted({(min(a, b), max(a, b)) for a, b in [*ring, *far] if a != b})
         self.vips = self._vips(vips, backends)
         self.sources = [
-            {"name": "web", "place": "file:/etc/minuteman/vips.d", "state": "good", "age_seconds": 3.2, "reason": "", "vips": vips, "problems": []},
-            {"name": "mesos", "place": "mesos:http://10.0.0.1:5050", "state": "good", "age_seconds": 1.1, "reason": "", "vips": 1, "problems": []},
+            {"name": "web", "place": "file:/etc/minuteman/vips.d", "state": "good", "age_seconds": 3.2, "reason": "",
+             "vips": vips, "problems": []},
+            {"name": "mesos", "place": "mesos:http://10.0.0.1:5050", "state": "good", "age_seconds": 1.1, "reason": "",
+             "vips": 1, "problems": []},
         ]  # fmt: skip
         self.problems: list[dict[str, str]] = []
         self.floating: list[dict[str, Any]] = []
@@ -101,8 +103,9 @@ class PageCluster:
             )
             share = backends // vips + (i < backends % vips)
             made.append({
-                "vip": f"tcp://198.18.{i // 250}.{i % 250 + 1}:{80 if i else 443}", "name": name, "addresses": [f"198.18.{i // 250}.{i % 250 + 1}"],
-                "port": 80 if i else 443, "protocol": "tcp", "scheduler": "wlc", "principal": "", "sources": ["web"],
+                "vip": f"tcp://198.18.{i // 250}.{i % 250 + 1}:{80 if i else 443}", "name": name,
+                "addresses": [f"198.18.{i // 250}.{i % 250 + 1}"], "port": 80 if i else 443, "protocol": "tcp",
+                "scheduler": "wlc", "principal": "", "sources": ["web"],
                 "claimed_by": [self.names[self.ids[0]]], "failed_open": [],
                 "backends": [self._backend(i, j) for j in range(share)],
             })  # fmt: skip
@@ -111,13 +114,14 @@ class PageCluster:
     def _backend(self, vip: int, index: int) -> dict[str, Any]:
         node = self.ids[(index * 7 + vip) % len(self.ids)]
         return {
-            "address": f"10.{vip % 200}.{index // 250}.{index % 250 + 5}", "port": 8080, "agent": "", "node": self.names[node], "weight": 1 + index % 2,
-            "effective_weight": 1 + index % 2, "state": "in", "reason": "", "cause": "", "detail": HOSTILE[0] if self.hostile else "", "health": None,
-            "drain": None, "weight_set": None, "connections": {"active": 3 + index % 5, "inactive": 2},
-            "outcomes": {"opened": 1200 + 17 * index, "failed": index % 3, "reset": 0, "latency_ms": 0.4 + index % 7 / 10}, "since": _time(0),
-            "ejections": 0, "slow_start_percent": None,
-            "retried": 0,
-            "last_check": {"passed": True, "reason": "", "at": _time(590), "node": self.names[node]} if node == self.ids[0] else None,
+            "address": f"10.{vip % 200}.{index // 250}.{index % 250 + 5}", "port": 8080, "agent": "", "node": self.names[node],
+            "weight": 1 + index % 2, "effective_weight": 1 + index % 2, "state": "in", "reason": "", "cause": "",
+            "detail": HOSTILE[0] if self.hostile else "", "health": None, "drain": None, "weight_set": None,
+            "connections": {"active": 3 + index % 5, "inactive": 2},
+            "outcomes": {"opened": 1200 + 17 * index, "failed": index % 3, "reset": 0, "latency_ms": 0.4 + index % 7 / 10},
+            "since": _time(0), "ejections": 0, "slow_start_percent": None, "retried": 0,
+            "last_check": {"passed": True, "reason": "", "at": _time(590), "node": self.names[node]}
+                          if node == self.ids[0] else None,
         }  # fmt: skip
 
     # What changes
@@ -178,15 +182,17 @@ class PageCluster:
         held = self.held_back
         number = sum(len(vip["backends"]) for vip in self.vips)
         return {
-            "version": 1, "software": "0.2.0", "time": _time(self.now), "cluster": HOSTILE[0] if self.hostile else "production", "problems": self.problems,
-            "state": "held" if held else "degraded" if self.problems else "running", "sources": self.sources,
-            "node": {"id": self.ids[0], "name": self.names[self.ids[0]], "endpoint": "10.0.0.1:61420", "addresses": ["10.0.0.1"],
-                     "epoch": 1, "started_at": _time(0)},
+            "version": 1, "software": "0.2.0", "time": _time(self.now), "cluster": HOSTILE[0] if self.hostile else "production",
+            "problems": self.problems, "state": "held" if held else "degraded" if self.problems else "running",
+            "sources": self.sources,
+            "node": {"id": self.ids[0], "name": self.names[self.ids[0]], "endpoint": "10.0.0.1:61420",
+                     "addresses": ["10.0.0.1"], "epoch": 1, "started_at": _time(0)},
             "store": {"engine": "gossip", "ready": True, "problem": "", "entries": number},
             "members": {word: states.count(word) for word in ("alive", "suspect", "down", "left", "unheard")},
-            "kernel": [{"namespace": "", "services": len(self.vips), "destinations": number, "last_sync_at": _time(58), "last_sync_seconds": 0.0013,
-                        "syncs": 3, "draining": 0, "held_back": held, "foreign": [], "error": ""}],
-            "host": [{"step": word, "ok": True, "reason": ""} for word in ("modules", "sysctls", "addresses", "masquerade", "guard")],
+            "kernel": [{"namespace": "", "services": len(self.vips), "destinations": number, "last_sync_at": _time(58),
+                        "last_sync_seconds": 0.0013, "syncs": 3, "draining": 0, "held_back": held, "foreign": [], "error": ""}],
+            "host": [{"step": word, "ok": True, "reason": ""}
+                     for word in ("modules", "sysctls", "addresses", "masquerade", "guard")],
             "faults": {"counts": {}, "shown": []}, "untold": [], "summary": self.summary(), "floating": self.floating,
         }  # fmt: skip
 
@@ -200,7 +206,10 @@ class PageCluster:
         vips = []
         for vip in self.vips:
             if (state := _vip_state(vip)) in {"out", "degraded"}:
-                text = f"{vip['name'] or vip['vip']}: {_counts(vip['backends'])['in'] or 'none'} of {len(vip['backends'])} backends in use"
+                text = (
+                    f"{vip['name'] or vip['vip']}: {_counts(vip['backends'])['in'] or 'none'} of "
+                    f"{len(vip['backends'])} backends in use"
+                )
                 since = min(backend["since"] for backend in vip["backends"] if backend["state"] != "in")
                 vips.append(_finding(state, text, since=since, vip=vip["vip"]))
         more = [_finding("more", f"{len(vips) - 5} more VIPs")] if len(vips) > 5 else []
@@ -219,9 +228,10 @@ class PageCluster:
         for i, one in enumerate(self.ids):
             near = [self.ids[b if a == i else a] for a, b in self.links if i in (a, b)] if len(self.ids) <= 60 else []
             rows.append({
-                "id": one, "name": self.names[one], "label": self.names[one], "status": self.states[one], "since": _time(self.since[one]),
-                "endpoint": f"10.0.{i // 250}.{i % 250 + 1}:61420", "addresses": [f"10.0.{i // 250}.{i % 250 + 1}"], "tags": {}, "keys": ["0a1b2c3d"],
-                "epoch": 1, "neighbours": near, "drained": one in self.drained, "drain": self.drained.get(one),
+                "id": one, "name": self.names[one], "label": self.names[one], "status": self.states[one],
+                "since": _time(self.since[one]), "endpoint": f"10.0.{i // 250}.{i % 250 + 1}:61420",
+                "addresses": [f"10.0.{i // 250}.{i % 250 + 1}"], "tags": {}, "keys": ["0a1b2c3d"], "epoch": 1,
+                "neighbours": near, "drained": one in self.drained, "drain": self.drained.get(one),
                 "backends": self._backends_of(one), "me": i == 0, "release": None if i == 1 else "0.2.0",
             })  # fmt: skip
         return {"version": 1, "members": rows}
@@ -248,8 +258,8 @@ class PageCluster:
     def backends(self) -> dict[str, Any]:
         refused = []
         if self.hostile:
-            refused = [{"vip": HOSTILE[1], "claimant": {"source": HOSTILE[2], "principal": ""}, "node": HOSTILE[0], "reason": HOSTILE[3],
-                        "detail": HOSTILE[4], "backend": None}]  # fmt: skip
+            refused = [{"vip": HOSTILE[1], "claimant": {"source": HOSTILE[2], "principal": ""}, "node": HOSTILE[0],
+                        "reason": HOSTILE[3], "detail": HOSTILE[4], "backend": None}]  # fmt: skip
         vips = [{**vip, "counts": _counts(vip["backends"]), "state": _vip_state(vip)} for vip in self.vips]
         return {"version": 1, "vips": vips, "refused": refused, "conflicts": [HOSTILE[0]] if self.hostile else []}
 
@@ -291,8 +301,13 @@ class PageCluster:
         return {"version": 1, "time": datetime.now(UTC).isoformat(), "services": services}
 
     def _counted(self, share: float) -> dict[str, Any]:
-        totals = {"connections_total": self.looks * 100, "in_bytes_total": self.looks * 10_000, "out_bytes_total": self.looks * 100_000,
-                  "in_packets_total": self.looks * 700, "out_packets_total": self.looks * 900}  # fmt: skip
+        totals = {
+            "connections_total": self.looks * 100,
+            "in_bytes_total": self.looks * 10_000,
+            "out_bytes_total": self.looks * 100_000,
+            "in_packets_total": self.looks * 700,
+            "out_packets_total": self.looks * 900,
+        }
         rates = {
             "connections": share,
             "in_bytes": share * 640,

@@ -1,4 +1,7 @@
-"""The pictures of the page in docs/screenshots, taken anew: python -m tests.support.page_screenshots. Needs chromium and chromium-driver."""
+"""The pictures of the page in docs/screenshots, taken anew: python -m tests.support.page_screenshots.
+
+Needs chromium and chromium-driver.
+"""
 
 from __future__ import annotations
 

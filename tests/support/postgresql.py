@@ -1,4 +1,4 @@
-"""Debian's PostgreSQL on the machines of a test, a stand-in for Patroni's role endpoint, and clients that use the real libpq."""
+"""Debian's PostgreSQL on the machines of a test, a stand-in for Patroni's role endpoint, and clients with the real libpq."""
 
 from __future__ import annotations
 
@@ -77,7 +77,10 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
 
 
 class RoleEndpoint(contextlib.AbstractContextManager["RoleEndpoint"]):
-    """Like Patroni's REST API, it answers ``/primary`` and ``/replica`` with 200 in that role, and else with 503. The test sets ``role``."""
+    """Like Patroni's REST API, it answers ``/primary`` and ``/replica`` with 200 in that role, and else with 503.
+
+    The test sets ``role``.
+    """
 
     def __init__(self, netns: str, role: str) -> None:
         self.role = role

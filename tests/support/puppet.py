@@ -69,7 +69,10 @@ class PuppetKernel:
         self._threads: list[threading.Thread] = []
 
     def backend(self, timeout_seconds: float = 30.0) -> NetlinkBackend:
-        """The C module at the other end. A thread plays the kernel, and on a busy machine it may have to wait for its turn for seconds."""
+        """The C module at the other end.
+
+        A thread plays the kernel, and on a busy machine it may have to wait for its turn for seconds.
+        """
         milliseconds = int(timeout_seconds * 1000)
         return NetlinkBackend(opener=lambda ffi, lib, out: self._open(ffi, lib, out, milliseconds))
 

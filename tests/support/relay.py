@@ -16,8 +16,8 @@ class Relay:
     """Passes datagrams on, until the backend is closed.
 
     Attributes:
-        between: Called after each datagram of a dump but the last, with the command of its rows. The kernel has the next one ready by
-            then (``netlink_recvmsg``), so what is changed shows from the one after that.
+        between: Called after each datagram of a dump but the last, with the command of its rows. The kernel has the next one
+            ready by then (``netlink_recvmsg``), so what is changed shows from the one after that.
     """
 
     def __init__(self) -> None:

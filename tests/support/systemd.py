@@ -1,4 +1,7 @@
-"""A systemd of a test's own, inside the guest: process 1 of a PID namespace, with the units that are shipped and hardly any others."""
+"""A systemd of a test's own, inside the guest.
+
+It is process 1 of a PID namespace, with the units that are shipped and hardly any others.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,8 @@ SHIPPED = ROOT / "contrib/systemd"
 _DIRECTORY = Path("/run/systemd-of-a-test")
 _MANAGER = "/lib/systemd/systemd"
 _TARGETS = ("sysinit", "basic", "shutdown", "network-online", "nss-lookup", "multi-user", "default")
-# /etc and /var are the host's, read-only: what is installed goes on top. The manager comes after, in a PID namespace of its own.
+# /etc and /var are the host's, read-only: what is installed goes on top.
+# The manager comes after, in a PID namespace of its own.
 _START = """
 set -e
 for place in etc var; do

@@ -1,4 +1,7 @@
-"""A web server on loopback (or a socket in the file system) that answers as the test says: real sockets, real TLS, real HTTP/1.1."""
+"""A web server on loopback (or a socket in the file system) that answers as the test says.
+
+It uses real sockets, real TLS, real HTTP/1.1.
+"""
 
 from __future__ import annotations
 

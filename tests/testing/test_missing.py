@@ -1,4 +1,4 @@
-"""What a test needs and is not there: a skip with its reason, and under CI a failure, so that no test is lost there without a word."""
+"""What a test needs and is not there: a skip with its reason, and under CI a failure, so that CI loses no test silently."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Guests in QEMU: that they keep what `test_kernel_guest` shows of user-mode-linux. Each boots in three seconds or so, so each checks much."""
+"""Guests in QEMU: that they keep what `test_kernel_guest` shows of user-mode-linux.
+
+Each boots in three seconds or so, so each checks much.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,8 @@ def guest_not_needed() -> None:
 def test_the_kernel_has_two_cpus_ipvs_and_nftables() -> None:
     script = """uname -rv; nproc; id -u
         ipvsadm -A -f 1 -s mh; ipvsadm -S
-        echo 'table inet t { chain c { type nat hook postrouting priority 100; ct original ip daddr 11.0.0.1 masquerade; }; }' | nft -f -
+        echo 'table inet t { chain c { type nat hook postrouting priority 100; ct original ip daddr 11.0.0.1 masquerade; }; }' \
+| nft -f -
         nft list tables
         cat /proc/sys/net/netfilter/nf_conntrack_max; ip link add v0 type vxlan id 1 dstport 4789 && echo loaded
         exit 7"""
@@ -100,8 +104,12 @@ def test_only_listed_paths_are_writable(tmp_path: pathlib.Path) -> None:
         'touch here; touch "$0/there"; cp /etc/hostname "$0/seen/x"; touch /etc/x /tmp/x; mount -o remount,rw /; touch /etc/x'
     )
     done = run_in_guest(
-        ["sh", "-c", script, str(tmp_path)], modules=(), cwd=str(tmp_path / "here"), rw=[str(tmp_path / "there")], ro=[str(tmp_path / "seen")]
-    )  # fmt: skip
+        ["sh", "-c", script, str(tmp_path)],
+        modules=(),
+        cwd=str(tmp_path / "here"),
+        rw=[str(tmp_path / "there")],
+        ro=[str(tmp_path / "seen")],
+    )
     assert b"here" in done.stderr
     assert done.stderr.count(b"Read-only file system") >= 3
     assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == []

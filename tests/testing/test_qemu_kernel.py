@@ -42,8 +42,9 @@ def test_a_kernel_that_is_packed_by_other_means_stays_as_it_is() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "why"), [(b"\x7fELF" + bytes(2000), "no bzImage"), (b"", "no bzImage"), (image(lzma.compress(VMLINUX)[:-9]), "cannot be unpacked")]
-)  # fmt: skip
+    ("wrong", "why"),
+    [(b"\x7fELF" + bytes(2000), "no bzImage"), (b"", "no bzImage"), (image(lzma.compress(VMLINUX)[:-9]), "cannot be unpacked")],
+)
 def test_an_invalid_kernel_image_is_refused(wrong: bytes, why: str) -> None:
     with pytest.raises(UnusablePackageError, match=why):
         uncompressed(wrong)

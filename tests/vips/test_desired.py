@@ -1,4 +1,7 @@
-"""The desired table: after any history it is what a new table makes of what stands, and no more is looked at than what changed."""
+"""The desired table.
+
+After any history it is what a new table makes of what stands, and no more is looked at than what changed.
+"""
 
 from __future__ import annotations
 

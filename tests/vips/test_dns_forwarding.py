@@ -1,4 +1,7 @@
-"""The DNS server as the only one that a container has. Loopback's many addresses stand for those of a host and its containers."""
+"""The DNS server as the only one that a container has.
+
+Loopback's many addresses stand for those of a host and its containers.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,10 @@ async def ask(server, name, *, at=None, source=CONTAINER, tcp=False):
 
 @asynccontextmanager
 async def forwarding(tmp_path, *resolvers):
-    """A server whose host has these resolvers. The one at 127.0.0.9 knows www.shop.example, and nothing listens at the others."""
+    """A server whose host has these resolvers.
+
+    The one at 127.0.0.9 knows www.shop.example, and nothing listens at the others.
+    """
     outside = Responder(ZoneConfig(zone="example"))
     outside.publish({"www.shop": NameRecord(("192.0.2.80",))})
     (tmp_path / "resolv.conf").write_text("# by DHCP\nsearch lan\n" + "".join(f"nameserver {one}\n" for one in resolvers))

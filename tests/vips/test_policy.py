@@ -45,7 +45,8 @@ def test_by_default_anybody_claims_names_and_nobody_addresses() -> None:
     assert judgement.accepted == (claim(FOO),)
     assert [refusal.reason for refusal in judgement.refusals] == [RefusalReason.ADDRESS, RefusalReason.ADDRESS]
     assert str(judgement.refusals[1]) == (
-        "tcp://11.0.0.1:80, claimed by marathon (source mesos, node n1): the claimant may not claim this address (allowed: none)"
+        "tcp://11.0.0.1:80, claimed by marathon (source mesos, node n1): "
+        "the claimant may not claim this address (allowed: none)"
     )
 
 
@@ -182,8 +183,8 @@ def test_a_backend_is_where_the_policy_allows_one_or_where_the_source_vouches_fo
     assert judgement.accepted[0].vip.backends == (allowed, vouched)
     (refusal,) = judgement.refusals
     assert str(refusal) == (
-        "tcp:///foo@marathon:80: backend 10.3.0.1:80, claimed by marathon (source mesos, node n1): neither does the policy allow a "
-        "backend at this address, nor does the source vouch for it (10.3.0.1)"
+        "tcp:///foo@marathon:80: backend 10.3.0.1:80, claimed by marathon (source mesos, node n1): "
+        "neither does the policy allow a backend at this address, nor does the source vouch for it (10.3.0.1)"
     )
 
 

@@ -68,7 +68,8 @@ def live(page: Browser) -> None:
 def states_of_nodes(page: Browser) -> dict[str, str]:
     return dict(
         page.run(
-            "return [...document.querySelectorAll('.node')].map(n => [n.getAttribute('aria-label').split(',')[0], n.querySelector('.shape').getAttribute('href')])"
+            "return [...document.querySelectorAll('.node')]"
+            ".map(n => [n.getAttribute('aria-label').split(',')[0], n.querySelector('.shape').getAttribute('href')])"
         )
     )
 
@@ -120,7 +121,10 @@ def test_a_node_goes_down_and_returns(page: Browser, serve: Serve) -> None:
     live(page)
     page.until_true("performance.getEntriesByName('graph-settle').length")
     name = cluster.names[cluster.ids[2]]
-    places = "return Object.fromEntries([...document.querySelectorAll('.node')].map(n => [n.dataset.id, n.getBoundingClientRect().x]))"
+    places = (
+        "return Object.fromEntries([...document.querySelectorAll('.node')]"
+        ".map(n => [n.dataset.id, n.getBoundingClientRect().x]))"
+    )
     before = page.run(places)
     cluster.turn(2, "suspect")
     server.tell()
@@ -219,7 +223,10 @@ def test_an_unavailable_vip_is_marked_differently_from_a_degraded_one(page: Brow
     cluster.drain(4, "anna", "new disk")
     serve(cluster)
     live(page)
-    marks = "return [...document.querySelectorAll('.vip summary > .mark')].map(m => [m.innerText, m.querySelector('use').getAttribute('href')])"
+    marks = (
+        "return [...document.querySelectorAll('.vip summary > .mark')]"
+        ".map(m => [m.innerText, m.querySelector('use').getAttribute('href')])"
+    )
     assert page.run(marks) == [["out", "#shape-cross"], ["partial", "#shape-pause"], ["degraded", "#shape-triangle"]]
     first, drained = page.text(".findings"), page.text(".drained")
     assert re.match("web.marathon: 2 of 4 backends[ a-z]* since", first)
@@ -446,7 +453,8 @@ def test_keyboard(page: Browser, serve: Serve) -> None:
     seen: list[Any] = []
     where = (
         "const a = document.activeElement, s = getComputedStyle(a);"
-        "return [a.className || a.tagName.toLowerCase(), a.innerText || a.getAttribute('aria-label') || '', s.outlineStyle !== 'none' && s.outlineWidth !== '0px']"
+        "return [a.className || a.tagName.toLowerCase(), a.innerText || a.getAttribute('aria-label') || '', "
+        "s.outlineStyle !== 'none' && s.outlineWidth !== '0px']"
     )
     for _ in range(12):
         tab(page)
@@ -461,7 +469,8 @@ def test_keyboard(page: Browser, serve: Serve) -> None:
     assert chosen == "node-2, alive, 3 backends"
     assert page.text(".about").startswith("node-2: alive since")
     assert page.run(
-        "return document.getElementById(document.querySelector('.canvas').getAttribute('aria-activedescendant')).classList.contains('chosen')"
+        "return document.getElementById(document.querySelector('.canvas').getAttribute('aria-activedescendant'))"
+        ".classList.contains('chosen')"
     )
     tab(page, "Escape", 27)
     assert page.run("return document.querySelectorAll('.chosen').length") == 0
@@ -541,7 +550,10 @@ def test_narrow_viewport(page: Browser, serve: Serve) -> None:
     assert page.run("return [...document.querySelectorAll('section')].every(s => s.getBoundingClientRect().right <= 390)")
     page.run("document.querySelector('.vip').open = true")
     page.until_true("document.querySelectorAll('.vip tbody tr').length")
-    cut = "return [...document.querySelectorAll('td, th')].filter(c => c.offsetWidth && c.getBoundingClientRect().right > 390).length"
+    cut = (
+        "return [...document.querySelectorAll('td, th')]"
+        ".filter(c => c.offsetWidth && c.getBoundingClientRect().right > 390).length"
+    )
     assert page.run(cut) == 0
     tops = "return ['.summary', '#vips', '#events', '#members', '#graph'].map(s => document.querySelector(s).offsetTop)"
     assert page.run(tops) == sorted(page.run(tops))
@@ -579,7 +591,8 @@ def test_four_hundred_nodes_and_a_thousand_backends(page: Browser, serve: Serve)
     page.until_true("document.querySelectorAll('#vips tbody tr').length === arguments[0]", out)
     page.run(PUT, "#vips select", "", "change")
     page.run(
-        "if (document.querySelector('#vips .tools button').innerText === 'Open all') document.querySelector('#vips .tools button').click()"
+        "if (document.querySelector('#vips .tools button').innerText === 'Open all') "
+        "document.querySelector('#vips .tools button').click()"
     )
     page.until_true("document.querySelectorAll('#vips tbody tr').length === 200")
     page.run("document.querySelector('.vip button').click()")

@@ -41,7 +41,10 @@ def shows(page: Browser, script: str, *words: str) -> None:
 
 
 def opened(page: Browser, url: str) -> None:
-    """Load the page until it is there: the first look makes its template, which takes a busy guest longer than a request may."""
+    """Load the page until it is there.
+
+    The first look makes its template, which takes a busy guest longer than a request may.
+    """
 
     def there() -> object:
         page.open(url)

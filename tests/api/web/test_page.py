@@ -133,7 +133,8 @@ def test_every_member_backend_and_event_is_there() -> None:
             weight = str(backend["weight"])
             check = backend["last_check"]
             assert row[1:] == [
-                backend["node"], backend["state"], day_and_time(backend["since"]), backend["reason"], f"passed {day_and_time(check['at'])}" if check else "",
+                backend["node"], backend["state"], day_and_time(backend["since"]), backend["reason"],
+                f"passed {day_and_time(check['at'])}" if check else "",
                 weight if backend["state"] == "in" else f"0 of {weight}", str(backend["connections"]["active"]),
                 str(backend["ejections"]), str(backend["retried"]),
             ]  # fmt: skip
@@ -210,13 +211,17 @@ def test_the_page_lists_problems() -> None:
     status["kernel"].append({**status["kernel"][0], "namespace": "green", "held_back": None, "foreign": []})
     status["host"][0].update(ok=False, reason="no module ip_vs")
     backends = {**cluster.backends(), "conflicts": ["two schedulers for 198.18.0.1"], "refused": [
-        {"vip": "tcp://198.18.0.9:80", "claimant": {"source": "web", "principal": ""}, "node": "node-2", "reason": "denied", "detail": "rule 1", "backend": None},
-        {"vip": "tcp://198.18.0.8:80", "claimant": {"source": "web", "principal": ""}, "node": "node-2", "reason": "denied", "detail": "", "backend": None},
+        {"vip": "tcp://198.18.0.9:80", "claimant": {"source": "web", "principal": ""}, "node": "node-2",
+         "reason": "denied", "detail": "rule 1", "backend": None},
+        {"vip": "tcp://198.18.0.8:80", "claimant": {"source": "web", "principal": ""}, "node": "node-2",
+         "reason": "denied", "detail": "", "backend": None},
     ]}  # fmt: skip
     read = Reader(rendered(cluster, status=status, backends=backends))
     for expected in (
-        "the source web is stale", "no backend works, so failing ones stay in use: every backend is unhealthy", "tcp://198.18.0.9:80, claimed by web on node-2: denied (rule 1)",
-        "tcp://198.18.0.8:80, claimed by web on node-2: denied", "two schedulers for 198.18.0.1", "contradict each other: 3", "no module ip_vs",
+        "the source web is stale", "no backend works, so failing ones stay in use: every backend is unhealthy",
+        "tcp://198.18.0.9:80, claimed by web on node-2: denied (rule 1)",
+        "tcp://198.18.0.8:80, claimed by web on node-2: denied", "two schedulers for 198.18.0.1", "contradict each other: 3",
+        "no module ip_vs",
     ):  # fmt: skip
         assert expected in read.text
     assert read.row("web")[2:] == ["stale", "1", "-", "no answer; line 3: no address"]

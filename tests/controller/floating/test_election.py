@@ -1,4 +1,7 @@
-"""Named scenarios of the election, on a simulated LAN. The simulated driver fails any of them in which ``due`` makes it spin."""
+"""Named scenarios of the election, on a simulated LAN.
+
+The simulated driver fails any of them in which ``due`` makes it spin.
+"""
 
 from __future__ import annotations
 

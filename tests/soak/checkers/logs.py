@@ -23,9 +23,19 @@ class _Allowed:
 
 _FULL: Final = "full disk"
 _ALLOWED: Final = (
-    _Allowed("sync_failed", re.compile("cannot be written: No space left"), "no service is added that cannot be written down", lambda done: _FULL in done),
-    _Allowed("refused", re.compile("the claims of this node are not published"), "the store cannot be written to", lambda done: _FULL in done),
-)  # fmt: skip
+    _Allowed(
+        "sync_failed",
+        re.compile("cannot be written: No space left"),
+        "no service is added that cannot be written down",
+        lambda done: _FULL in done,
+    ),
+    _Allowed(
+        "refused",
+        re.compile("the claims of this node are not published"),
+        "the store cannot be written to",
+        lambda done: _FULL in done,
+    ),
+)
 _JUDGED_EVENTS: Final = frozenset({"sync_failed", "refused", "held_back", "host"})
 
 

@@ -1,4 +1,4 @@
-"""No request of the steady client fails, but to a node that became unreachable, and within the time in which that is found out."""
+"""No request of the steady client fails, but to a node that became unreachable, and within the time it takes to notice that."""
 
 from __future__ import annotations
 
