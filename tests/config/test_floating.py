@@ -37,6 +37,14 @@ def test_a_rule_for_the_address_causes_no_warning() -> None:
     assert not [remark for remark in remarks(config) if "192.0.2.10" in remark.text]
 
 
+def test_a_wait_without_an_address_causes_a_warning() -> None:
+    def warns(*floating: str) -> bool:
+        found = remarks(read(*floating, host={"floating_wait_seconds": 3}))
+        return any("no effect without host.floating" in remark.text for remark in found)
+
+    assert (warns(), warns("192.0.2.10")) == (True, False)
+
+
 def test_an_ipv6_address_has_the_host_set_up_for_ipv6() -> None:
     assert read("2001:DB8::10", ipvs={"managed": ["198.18.0.0/15"]}).ipvs.has_ipv6
 

@@ -199,6 +199,19 @@ def test_hosts_that_are_alive_delay_the_nudge_by_one_round_trip() -> None:
     assert seconds_until_nudged_after_a_host_fell_silent(Kernel(web()), 1) == 0.01
 
 
+def test_clients_that_wait_together_share_one_round_of_probes() -> None:
+    kernel = Kernel(web())
+    kernel.answers["10.0.0.1"] = SILENT
+    kernel.hears(Gossip.SUSPECTED, 1)
+    clients = [("10.9.9.9", port) for port in (1000, 1001)]
+    for client in clients:
+        kernel.chances.moved(Attempt(client, TO_FIRST.server), VIP_PLACE, kernel.now)
+    assert kernel.nudges() == []
+    kernel.run(0.01)
+    assert sorted(kernel.nudges()) == [Nudge(VIP_PLACE, client) for client in clients]
+    assert len(kernel.times(key(2))) == 1
+
+
 def test_there_is_no_nudge_while_only_dead_hosts_are_left() -> None:
     kernel = Kernel(web())
     assert seconds_until_nudged_after_a_host_fell_silent(kernel, 1, 2, 3, 4) == inf

@@ -91,6 +91,13 @@ def test_the_hosts_of_members_and_this_one_are_left_to_their_daemons() -> None:
     assert Watched(Backend("10.0.0.1", 80, agent=HERE)).seconds_until_cut() is None
 
 
+def test_a_udp_backend_that_fails_its_check_has_no_connections_to_cut() -> None:
+    datagrams = VIPKey.udp("11.0.0.1", 80)
+    host = Host(VIP(datagrams, (FIRST, Backend("10.0.0.2", 80))))
+    host.knows(reports={(None, FIRST.key): None})
+    assert (host.out(datagrams), host.states.out_without_daemon()) == ({1: "unhealthy"}, set())
+
+
 def test_a_dead_host_whose_backend_has_gone_is_forgotten() -> None:
     host = Watched(FIRST, VIP(VIPKey.udp("11.0.0.1", 80), (FIRST,)))
     assert host.seconds_until_cut()

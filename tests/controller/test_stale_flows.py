@@ -9,7 +9,7 @@ from pyminuteman.host.nfnetlink import Flow
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Adjustments
-from tests.controller.backends import REFUSED, SILENT, Host, key, web
+from tests.controller.backends import REFUSED, SILENT, Host, backend, key, web
 
 VIP, CLIENT, ONE, TWO = ("11.0.0.1", 80), ("10.9.9.9", 1000), ("10.0.0.1", 80), ("10.0.0.2", 80)
 
@@ -33,6 +33,16 @@ def test_connections_that_wait_for_a_failed_backend_are_stale_once() -> None:
     host.knows(operator=Adjustments())
     assert stale(changes, host) == {}
     assert stale(FlowChanges(), host, is_served=False) == {}, "the service is another program's"
+
+
+def test_a_host_that_falls_silent_after_it_has_answered_is_a_failure_that_was_met() -> None:
+    host = Host(web())
+    host.hears(Gossip.SUSPECTED, 1)
+    host.run(0.1)
+    assert not host.states.has_met_failure(backend(1))
+    host.answers["10.0.0.1"] = SILENT
+    host.run(5)
+    assert host.states.has_met_failure(backend(1))
 
 
 def test_a_doubt_or_a_failed_page_deletes_nothing_while_the_backend_answers() -> None:

@@ -86,6 +86,14 @@ def test_a_listed_flow_is_deleted_by_its_tuple_and_its_id(client, server) -> Non
     assert nfnetlink.flow_of({1: listed[1]}) is None
 
 
+@pytest.mark.parametrize(("client", "server"), PAIRS)
+def test_a_listed_flow_is_read_again_by_its_tuple(client, server) -> None:
+    listed = entry(client, (server[0], 53), server, 0)
+    ((kind, payload),) = netlink.messages(nfnetlink.get_flow(nfnetlink.flow_of(listed)))
+    assert (kind, payload[0]) == (0x101, IPV6 if ":" in client[0] else IPV4)
+    assert nfnetlink.attributes_of_message(payload)[1] == listed[1]
+
+
 def test_no_request_can_flush_the_whole_table() -> None:
     with pytest.raises(ValueError, match="does not come from the kernel"):
         nfnetlink.delete_flow(Flow(6, *PAIRS[0], PAIRS[0][1]))

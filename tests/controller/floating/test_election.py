@@ -267,6 +267,16 @@ def test_if_the_gateway_dies_with_the_holder_the_standbys_are_each_others_witnes
     check_rates(lan)
 
 
+def test_a_node_that_is_cut_off_no_longer_waits_for_a_gateway_whose_route_has_gone() -> None:
+    lan = settled_lan(0, 2)
+    standby = standby_of(lan)
+    kill_gateway(lan)
+    holder_of(lan).die()
+    assert not moves_in(lan, 5)
+    election_of(standby).witness.address = None
+    assert takers_in(lan, 3) == [standby]
+
+
 def test_a_node_that_hears_nobody_waits_for_a_client() -> None:
     lan = settled_lan(0, 2)
     standby = standby_of(lan)
