@@ -74,7 +74,9 @@ try:
             inside()
             while True:
                 time.sleep(0.1)
-    trio.run(on_trio) if form == "trio" else asyncio.run(on_asyncio())
+    if form == "trio":
+        trio.run(on_trio, restrict_keyboard_interrupt_to_checkpoints=True)  # as docs/library.md advises
+    asyncio.run(on_asyncio())
 except KeyboardInterrupt:
     sys.exit(130)
 except ZeroDivisionError:
@@ -102,6 +104,10 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
             with trio.fail_after(120):
                 assert await child.stdout.receive_some()
                 await until_async(lambda: [one.status for one in runner.controller.members().values()] == [MemberStatus.ALIVE])
+                if what == "node":
+                    # A new member's first entries can overtake the news of its joining, and are fetched again half a second
+                    # later. Until then, the witness could not accept its goodbye, which builds on them.
+                    await until_async(lambda: any(entry.owner != runner.store.me for entry in runner.store.entries()))
                 await child.stdin.send_all(b"\n")
                 if how == "ctrl-c":
                     while b"waiting" not in await child.stdout.receive_some():
