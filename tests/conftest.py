@@ -18,7 +18,9 @@ ROOT = Path(__file__).parents[1]
 if str(ROOT) not in sys.path:
     sys.path.insert(0, str(ROOT))
 
-from tests import tiers  # noqa: E402 - needs the path
+from pyminuteman.health import this_host  # noqa: E402 - needs the path
+from pyminuteman.health.host_faults import HostFaults  # noqa: E402
+from tests import tiers  # noqa: E402
 from tests.support.virtual_time import forbid_threads_under_a_jumping_clock  # noqa: E402
 
 # `make coverage` measures the workers from their first import. Programs that the tests start do not count.
@@ -56,6 +58,12 @@ LONGEST = (
 
 def pytest_configure() -> None:
     forbid_threads_under_a_jumping_clock()
+
+
+@pytest.fixture(autouse=True)
+def _healthy_host() -> None:
+    """A thread remembers a fault of this host for some seconds, so one test's fault would show in the next test's status."""
+    this_host._thread.faults = HostFaults()
 
 
 @pytest.hookimpl(wrapper=True)
