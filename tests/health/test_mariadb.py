@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import subprocess
-from types import SimpleNamespace
 
 import pytest
 import trio
 
 from pyminuteman.controller.backends.prober import check_of
+from pyminuteman.controller.backends.probes import Probe
 from pyminuteman.health.attempts import attempt
 from pyminuteman.health.options import HealthConfig
 from pyminuteman.health.results import Result
@@ -60,7 +60,7 @@ def test_the_default_check_never_gets_the_host_blocked_and_notices_a_dead_server
         with running(*command, log=tmp_path / "log") as process:
             until(lambda: ask("SELECT @@max_connect_errors") == "100", (tmp_path / "log").read_text, seconds=120)
             assert ask("CREATE USER app") == ""
-            default, probe = check_by(HealthConfig()), SimpleNamespace(endpoint=SERVER.key, path="", refusal_passes=False)
+            default, probe = check_by(HealthConfig()), Probe(SERVER.key, None, SERVER.key, 0.0, 1.0)
             assert results(default, 300) == results(check_of(probe), 300) == {Result.PASSED}
             assert ask("SELECT 'in'", SERVER.address, "app") == "in"
             assert aborted() < 30, "none, unless this process was stalled for 200 ms in the middle of a check"
