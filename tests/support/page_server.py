@@ -24,6 +24,10 @@ class PageServer:
         self._page = WebPage()
         self.failing: set[str] = set()
         """Paths that are answered with status 503."""
+        self.hanging: set[str] = set()
+        """Paths whose answers wait until they are taken out of this set; call :meth:`tell` then."""
+        self.deaf_before = 0
+        """The first so many streams stay open, and deliver nothing more."""
         self.unreachable = False
         """Every connection is closed without an answer."""
         self.faults = False
@@ -94,6 +98,8 @@ class _Handler(BaseHTTPRequestHandler):
         page.asked.append(self.path)
         parts = urlsplit(self.path)
         query = parse_qs(parts.query)
+        with page.changed:
+            page.changed.wait_for(lambda: parts.path not in page.hanging or page.unreachable)
         if page.unreachable:
             self.close_connection = True
             return
@@ -120,6 +126,7 @@ class _Handler(BaseHTTPRequestHandler):
         page = self.server.page
         resumed = self.headers["Last-Event-ID"]
         page.resumed_from.append(resumed)
+        position = len(page.resumed_from)
         self.close_connection = True
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
@@ -130,7 +137,7 @@ class _Handler(BaseHTTPRequestHandler):
         life, _, number = (resumed or "").rpartition("-")
         last = len(page.cluster.events) if not number else int(number) if life == page.cluster.life else 0
         while page.generation == generation:
-            for event in page.cluster.events[last:]:
+            for event in page.cluster.events[last:] if position > page.deaf_before else ():
                 self.wfile.write(
                     f"id: {page.cluster.life}-{event['id']}\nevent: {event['kind']}\ndata: {json.dumps(event)}\n\n".encode()
                 )

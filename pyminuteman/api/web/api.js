@@ -1,13 +1,15 @@
 // What the daemon tells, fetched from where the page came from: each answer at most once a second, one request of a kind at a time, with a
 // deadline. A kind that fails is asked again, ever less often, and what it said last stays, with the time it is of. What takes the daemon long
-// is asked for less often: a page that is looked at costs it a tenth of a processor at most.
+// is asked for less often, but after a few seconds at the latest: one slow answer may be the network's fault.
 
 const VERSION = 1;
 const DEADLINE_MS = 10000;
 const SHARE = 10;
 const APART_MS = 1000;
+const APART_MOST_MS = 3000;
+const LATE_MS = 5000; // longer than the longest pause, so that a pause alone is never reported
 const AGAIN_FIRST_MS = 1000;
-const AGAIN_MOST_MS = 15000;
+const AGAIN_MOST_MS = 4000;
 
 async function answer(url) {
   const response = await fetch(url, {
@@ -42,6 +44,7 @@ class Feed {
     this.error = "";
     this.failures = 0;
     this.wanted = false;
+    this.wantedAt = null; // since when the data may be out of date
     this.running = false;
     this.startedAt = -Infinity;
     this.timer = null;
@@ -50,14 +53,20 @@ class Feed {
   // Ask when it is time. Asking while a request runs means another after it, for that one may be from before the change.
   refresh() {
     this.wanted = true;
+    this.wantedAt ??= performance.now();
     this.arm();
+  }
+
+  // Whether an answer has been due for so long that the data cannot be called current.
+  get late() {
+    return this.wantedAt !== null && performance.now() - this.wantedAt > LATE_MS;
   }
 
   arm() {
     if (!this.wanted || this.running || this.timer !== null) return;
     const apart = this.failures
       ? Math.min(AGAIN_FIRST_MS * 2 ** (this.failures - 1), AGAIN_MOST_MS)
-      : Math.max(APART_MS, SHARE * this.took);
+      : Math.min(Math.max(APART_MS, SHARE * this.took), APART_MOST_MS);
     this.timer = setTimeout(() => this.run(), Math.max(0, this.startedAt + apart - performance.now()));
   }
 
@@ -80,7 +89,8 @@ class Feed {
       const said = await answer(typeof this.url === "string" ? this.url : this.url(this.data));
       this.data = this.merge ? this.merge(this.data, said) : said;
       this.took = performance.now() - this.startedAt;
-      this.goodAt = Date.now();
+      this.goodAt = Date.now() - this.took; // the answer may have been on its way for all that time
+      this.wantedAt = this.wanted ? this.startedAt : null;
       this.error = "";
       this.failures = 0;
       good = true;

@@ -1,5 +1,6 @@
 // Takes over the page that the server rendered, and keeps it up to date. Events say when to ask again; statistics are asked for every two
-// seconds while somebody looks; all else is asked for every half a minute, for ages and links change without an event.
+// seconds while somebody looks; all else is asked for every half a minute, for ages and links change without an event. The page is called live
+// only while no answer is overdue, and the stream of events is keeping up.
 
 import { Feeds } from "./api.js";
 import { Backends } from "./backends.js";
@@ -14,6 +15,8 @@ import { VIPs } from "./vips.js";
 
 const STATISTICS_MS = 2000;
 const ALL_MS = 30000;
+const WATCH_MS = 500;
+const CHECK_MS = 4000;
 const THEMES = { system: "System", light: "Light", dark: "Dark" };
 const THEME_KEY = "minuteman-theme";
 
@@ -69,6 +72,10 @@ function streamChanged(again) {
   showConnection();
 }
 
+function refreshAll() {
+  feeds.refresh("status", "members", "topology", "backends");
+}
+
 // Which answers an event may have changed.
 function arrived(kinds) {
   const about = (...words) => [...kinds].some((kind) => words.some((word) => kind.startsWith(word)));
@@ -85,6 +92,7 @@ part("connection").replaceChildren(connection);
 function showConnection() {
   const all = Object.values(feeds.all);
   const failing = all.filter((feed) => feed.error);
+  const late = all.filter((feed) => feed.late && feed.goodAt !== null);
   const times = all.map((feed) => feed.goodAt).filter((at) => at !== null);
   const broken = failing.length === all.length || (!events.open && failing.length > 0);
   let [word, text] = ["good", "live"];
@@ -99,11 +107,14 @@ function showConnection() {
       "suspect",
       `no answer: ${failing.map((feed) => `${feed.name} (${feed.error})`).join(", ")}; showing its data from ${oldest}`,
     ];
+  } else if (late.length) {
+    const oldest = Math.min(...late.map((feed) => feed.goodAt));
+    [word, text] = ["suspect", `waiting for an answer, showing data from ${clock(oldest)}`];
   } else if (times.length < all.length) [word, text] = ["waiting", "connecting"];
   else if (!events.open) [word, text] = ["suspect", "reconnecting to the event stream"];
   setMark(connection, word, text);
   document.documentElement.classList.toggle("stale", broken);
-  overview.summary.setLost(broken);
+  overview.summary.setLost(broken || late.includes(feeds.all.status));
 }
 
 function themes() {
@@ -131,7 +142,9 @@ themes();
 feeds.refresh(...Object.keys(URLS));
 events.connect();
 setInterval(() => feeds.refresh("statistics"), STATISTICS_MS);
-setInterval(() => feeds.refresh("status", "members", "topology", "backends"), ALL_MS);
+setInterval(() => (events.open ? events.check() : refreshAll()), CHECK_MS);
+setInterval(showConnection, WATCH_MS); // a request that hangs causes no other call
+setInterval(refreshAll, ALL_MS);
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden) feeds.hurry();
 });

@@ -11,6 +11,7 @@ const DROPPED_AT_ONCE = 100;
 const SHOWN_MOST = 200;
 const AGAIN_MS = [500, 1000, 2000, 5000, 10000];
 const FRESH_MS = 2000;
+const BEHIND_MS = 2000; // for so long the stream may be behind an answer
 
 const GROUPS = [
   ["", "All"],
@@ -30,6 +31,7 @@ export class Events {
     this.open = false;
     this.waiting = [];
     this.failures = 0;
+    this.checking = false;
     this.series = 0; // a restarted daemon counts anew
     this.list = h("ol", { class: "events", tabindex: 0, "aria-label": "Events, the newest first" });
     this.none = h("p", { class: "empty" }, "None yet.");
@@ -82,6 +84,26 @@ export class Events {
       this.timer = setTimeout(() => this.connect(), wait);
     } // else the browser tries again by itself, with Last-Event-ID
     if (was || this.failures <= 1) this.stateChanged();
+  }
+
+  // A stream that hangs looks like a quiet cluster. So ask whether there are events that it has not delivered, and if so begin anew.
+  async check() {
+    if (document.hidden || this.checking) return;
+    const source = this.source;
+    this.checking = true;
+    try {
+      const body = await answer(`v1/events?brief=true&format=json&since=${this.newest ?? this.first}&life=${this.life}`);
+      if (body.life === this.life && body.events.length === 0) return;
+      await new Promise((done) => setTimeout(done, BEHIND_MS));
+      if (source !== this.source || !this.open) return;
+      if (body.life === this.life && body.newest <= this.newest) return;
+      source.close();
+      this.broken(source);
+    } catch {
+      // the feeds report a daemon that does not answer
+    } finally {
+      this.checking = false;
+    }
   }
 
   // What is between the last number known and the stream's first.

@@ -402,6 +402,37 @@ def test_a_failed_api_request_is_named(page: Browser, serve: Serve) -> None:
     page.until("live", lambda: page.text(CONNECTION) == "live")
 
 
+def test_a_request_that_hangs_is_admitted_and_does_not_slow_the_next(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(5)
+    server = serve(cluster)
+    live(page)
+    server.faults = True  # on a busy machine the request may reach its deadline
+    server.hanging.add("/v1/backends")
+    cluster.turn(2, "down")
+    server.tell()
+    page.until("it says so", lambda: page.text(CONNECTION).startswith("waiting for an answer, showing data from "))
+    server.hanging.clear()
+    server.tell()
+    page.until("the late answer", lambda: page.text("[data-note=vips]") == "9 of 12 backends in use")
+    cluster.turn(2, "alive")
+    server.tell()
+    # A pause in proportion to that answer would take 50 s, and the periodic refresh does not shorten it.
+    page.until("the next change", lambda: page.text("[data-note=vips]") == "12 of 12 backends in use", 20)
+    live(page)
+
+
+def test_a_stream_that_hangs_is_replaced(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(5)
+    server = serve(cluster)
+    live(page)
+    server.deaf_before = len(server.resumed_from)
+    cluster.turn(2, "down")
+    server.tell()
+    page.until("the event", lambda: f"{cluster.names[cluster.ids[2]]} is down" in page.text("#events"))
+    page.until("its backends", lambda: page.text("[data-note=vips]") == "9 of 12 backends in use")
+    live(page)
+
+
 def test_server_rendered_content_stays_until_the_api_answers(page: Browser, serve: Serve) -> None:
     paths = {f"/v1/{name}" for name in ("status", "members", "topology", "backends", "statistics", "history", "events")}
     server = serve(PageCluster(5))
