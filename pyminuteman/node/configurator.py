@@ -6,7 +6,7 @@ Only the policy's rules for removed sources outlast that turn, until their claim
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, NoReturn
@@ -60,6 +60,8 @@ class Configurator:
         self._set_policy = set_policy
         self._removed: tuple[SourceConfig, ...] = ()
         self._of_others: frozenset[str] = frozenset()
+        self._unwithdrawn: frozenset[str] = frozenset()
+        """Removed sources whose claims the store has not taken back yet. Their flags must not keep those in effect."""
         self._changed = trio.Event()
         made = {
             source.name: make.reader_of(source, config.node, runner.membership)
@@ -120,35 +122,66 @@ class Configurator:
             with trio.move_on_after(_WITHDRAW_SECONDS) as scope:
                 scope.shield = True  # a client that hangs up must not leave the wider policy in force
                 await self._runner.wait_published()
+            if scope.cancelled_caught:
+                self._unwithdrawn |= {source.name for source in self._removed}
+                self._changed.set()
             self._removed = ()
             self._update_policy()
 
-    async def declare_sources(self) -> NoReturn:
-        """Keep the cluster informed of which of our sources operators write."""
+    async def share_sources(self) -> None:
+        """Tell the cluster which of our sources operators write, and let those of other nodes claim addresses as ours may."""
         store = self._runner.store
-        await store.wait_ready()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(operator_sources.follow, store, operator_sources.PREFIX, self._trust)
+            nursery.start_soon(operator_sources.follow, store, operator_sources.LABELLED, self._labels_changed)
+            nursery.start_soon(self._declare)
+
+    def problems(self) -> Iterator[tuple[str, str]]:
+        """Names that stand for a source which operators write here, and for one which they do not write on another node."""
+        if self.config.policy.rules != Policy().rules:
+            return  # rules go by the name alone
+        readers, members = operator_sources.readers_of_labels(self._runner.store), self._runner.membership.members()
+        for source in self.config.sources:
+            node = readers.get(source.name)
+            if node is None or not make.is_written(source):
+                continue
+            other = members[node].record.name if node in members else node.short
+            text = (
+                f"operators write the source {source.name} here, but on {other} that is the name of a source which may not "
+                "choose addresses, so the nodes disagree about its VIPs. Rename one of the two sources"
+            )
+            yield "settings", text
+
+    async def _declare(self) -> NoReturn:
         while True:
             self._changed = trio.Event()
+            written = {source.name for source in self.config.sources if make.is_written(source)}
+            labelled = {source.name for source in self.config.sources} - written
             with suppress(StoreError):  # the status reports a store that cannot be written
-                sources = [source for source in self.config.sources if source.name != make.PROGRAM]
-                await operator_sources.declare(store, {source.name: make.is_written(source) for source in sources})
+                if await operator_sources.mark_labelled(self._runner.store, labelled):
+                    await self._runner.wait_published()  # a mark must outlast the claims of its source
+                if self._unwithdrawn:
+                    await self._runner.wait_published()
+                    self._unwithdrawn = frozenset()
+                    self._update_policy()
+                await operator_sources.declare(self._runner.store, written=written - {make.PROGRAM}, labelled=labelled)
                 await self._changed.wait()
                 continue
             await trio.sleep(_RETRY_SECONDS)
 
-    async def trust_declared_sources(self) -> None:
-        """Let the sources that operators write on other nodes claim addresses, as our own may."""
+    def _labels_changed(self) -> None:
+        self._trust()
+        self._changed.set()  # a flag of ours may be overruled now, or no longer
 
-        def changed(names: frozenset[str]) -> None:
-            if names != self._of_others:
-                self._of_others = names
-                self._update_policy()
-
-        await operator_sources.follow(self._runner.store, changed)
+    def _trust(self) -> None:
+        names = operator_sources.trusted(self._runner.store)
+        if names != self._of_others:
+            self._of_others = names
+            self._update_policy()
 
     def _update_policy(self) -> None:
         permitted = replace(self.config, sources=(*self.config.sources, *self._removed))
-        self._set_policy(make.policy_of(permitted, self._of_others))
+        self._set_policy(make.policy_of(permitted, self._of_others - self._unwithdrawn))
         self._runner.wake()
 
     def _set_sources(self, readers: Mapping[str, Source]) -> None:

@@ -54,6 +54,7 @@ class Notices:
             yield "contact", f"the name of the contact {abbreviate(lost)} cannot be resolved. Correct cluster.contacts, or DNS"
         if kept := self._configurator.kept_keys:
             yield "key", kept
+        yield from self._configurator.problems()
         if self._journal is not None and self._journal.problem:
             yield "state", self._journal.problem
         now = trio.current_time()

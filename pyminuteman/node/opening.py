@@ -42,6 +42,7 @@ from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotNow
 from pyminuteman.node.fake_checks import FakeChecks
 from pyminuteman.node.floating import connect_floating, float_addresses, keep_lans
+from pyminuteman.node.fresh_checks import answer_questions
 from pyminuteman.node.host_fault_watch import host_fault_problems, watch_host_faults
 from pyminuteman.node.isolation_watch import watch_isolation
 from pyminuteman.node.joining import keep_keys
@@ -52,6 +53,7 @@ from pyminuteman.node.shared_kernel import SharedKernel
 from pyminuteman.node.sole_node import be_sole_node
 from pyminuteman.node.token import read_token
 from pyminuteman.node.traffic_watch import watch_traffic
+from pyminuteman.node.waits import Waits
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.vips.allocation import IPV4_RANGE
 
@@ -215,9 +217,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     floating = connect_floating(keeper, status, setup)
     commands = Commands(runner, floating)
     nursery = await stack.enter_async_context(open_background())
-    nursery.start_soon(configurator.declare_sources)
+    nursery.start_soon(configurator.share_sources)
     if request.is_program:
-        nursery.start_soon(configurator.trust_declared_sources)
         nursery.start_soon(_begin_without_vips, runner, commands)
     nursery.start_soon(runner.run)
     for part in (notices, common, watch):
@@ -226,13 +227,14 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     nursery.start_soon(watch_traffic, traffic_reader, status.traffic, reconciler)
     nursery.start_soon(watch_isolation, status.isolation, events)
     nursery.start_soon(watch_host_faults, events)
+    nursery.start_soon(answer_questions, runner)
     nursery.start_soon(clear_restart, store, runner.ready)
     if floating is not None:
         await stack.enter_async_context(float_addresses(floating, lambda: leaves() or reconciler.options.on_exit != "keep"))
     closed = trio.Event()
     stack.callback(events.wake_readers)
     stack.callback(closed.set)
-    opened.append(Node(Parts(runner, status, commands, configurator), closed))
+    opened.append(Node(Parts(runner, status, commands, configurator, Waits(runner, status, commands)), closed))
     return opened[0]
 
 
