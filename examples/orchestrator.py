@@ -4,6 +4,8 @@
 
 Run it on several hosts, with ``--contact`` and ``--key-file``, and the VIP has the copies of them all. A copy that ends is
 started again. TERM and Ctrl-C take this host's copies out of the VIP before they are stopped.
+
+On a host that has the daemon, pass ``--daemon``. The same calls then go to the daemon, which needs a ``push:`` source.
 """
 
 import argparse
@@ -12,28 +14,33 @@ import contextlib
 import signal
 import sys
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from pyminuteman import VIP, Backend, HealthCheck, MinutemanError, VIPSettings, open_node
+from pyminuteman.api.client import DEFAULT_SOCKET
 from pyminuteman.node import Node, NotDrained, NotReady
+
+if TYPE_CHECKING:
+    from pyminuteman.api.async_client import AsyncDaemonClient
 
 
 class Service:
     """The copies of one server, each on a port of its own."""
 
-    def __init__(self, node: Node, options: argparse.Namespace) -> None:
+    def __init__(self, node: "Node | AsyncDaemonClient", options: argparse.Namespace) -> None:
         self.node, self.options = node, options
         self.processes: dict[int, asyncio.subprocess.Process] = {}
         # With a check of the VIP's own, a new copy gets no connections until it passes.
         check = HealthCheck("http", path=options.health_path) if options.health_path else HealthCheck("tcp")
         self.settings = VIPSettings(check=check)
 
-    def backend(self, port: int) -> str:
-        """A copy's address and port, as the node's methods take them."""
-        return str(Backend(self.options.address, port).key)
+    def backend(self, port: int) -> Backend:
+        """The copy on this port."""
+        return Backend(self.options.address, port)
 
     async def publish(self, ports: Iterable[int]) -> None:
         """Tell the cluster which copies this host has."""
-        backends = [Backend(self.options.address, port) for port in ports]
+        backends = [self.backend(port) for port in ports]
         await self.node.set_vips([VIP.tcp(self.options.vip, self.options.port, backends, self.settings)])
 
     async def keep_running(self, port: int) -> None:
@@ -61,7 +68,7 @@ class Service:
             print(error, flush=True)
             process.kill()
 
-    async def drain(self, backend: str) -> None:
+    async def drain(self, backend: Backend) -> None:
         """Take a copy out of service, and give its connections time to end."""
         await self.node.drain(backend=backend, reason="its orchestrator stops")
         try:
@@ -85,10 +92,19 @@ class Service:
                 await process.wait()
 
 
+def balancer(options: argparse.Namespace) -> "contextlib.AbstractAsyncContextManager[Node | AsyncDaemonClient]":
+    """A client of this host's daemon, or a node of our own."""
+    if options.daemon:
+        from pyminuteman.api.async_client import AsyncDaemonClient  # noqa: PLC0415 - it needs the extra "client"
+
+        return AsyncDaemonClient(options.socket, source=options.source)
+    cluster = {"contacts": options.contact, "key_file": options.key_file, "bind": options.address} if options.key_file else {}
+    return open_node(name=options.address, state_directory=options.state_directory, **cluster)
+
+
 async def main(options: argparse.Namespace) -> None:
     """Run until a signal arrives."""
-    cluster = {"contacts": options.contact, "key_file": options.key_file, "bind": options.address} if options.key_file else {}
-    async with open_node(name=options.address, state_directory=options.state_directory, **cluster) as node:
+    async with balancer(options) as node:
         service = Service(node, options)
         copies = asyncio.gather(*(service.keep_running(options.first_port + number) for number in range(options.copies)))
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -112,10 +128,15 @@ if __name__ == "__main__":
     parser.add_argument("--contact", action="append", help="another host of the cluster; repeatable")
     parser.add_argument("--key-file", help="the cluster's key; without it, this is a single host")
     parser.add_argument("--state-directory")
+    parser.add_argument("--daemon", action="store_true", help="use this host's daemon instead of running a node")
+    parser.add_argument("--socket", default=DEFAULT_SOCKET, help="the daemon's socket")
+    parser.add_argument("--source", default="", help="the daemon's push source, if it has several")
     parser.add_argument("command", nargs="+", help="the server; {port} stands for the port of a copy")
     given = parser.parse_args()
     if given.contact and not given.key_file:
         parser.error("--contact needs --key-file")
+    if given.daemon and (given.key_file or given.state_directory):
+        parser.error("with --daemon, the cluster and the state directory are those of the daemon")
     try:
         asyncio.run(main(given))
     except (MinutemanError, OSError) as error:

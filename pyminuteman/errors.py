@@ -13,6 +13,14 @@ class NoTrioLoop(MinutemanError, RuntimeError):
     """Code that needs trio was called under asyncio, or without a loop. Nothing was done; the message explains the fix."""
 
 
+class NoSuchThing(MinutemanError):
+    """No such source, namespace, node or backend. Nothing was changed; the message lists what exists."""
+
+
+class NotNow(MinutemanError):
+    """The operation is not possible now: the store is not writable, or nothing is held back. Nothing was changed."""
+
+
 class ConfigurationError(MinutemanError, ValueError):
     """A file or option given by the user is invalid; nothing was changed.
 

@@ -20,7 +20,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from statistics import median
-from typing import Any, cast
+from typing import Any
 
 import trio
 
@@ -36,7 +36,7 @@ from pyminuteman.addresses import NodeId  # noqa: E402
 from pyminuteman.api import ApiOptions, open_api  # noqa: E402
 from pyminuteman.api.auth import GuardLimits  # noqa: E402
 from pyminuteman.api.page import WebPage  # noqa: E402
-from pyminuteman.controller.node_api import NodeAPI, NodeOperations  # noqa: E402
+from pyminuteman.controller.node_api import NodeAPI  # noqa: E402
 from pyminuteman.kv.codec import encode  # noqa: E402
 from pyminuteman.kv.messages import Change, LogPart  # noqa: E402
 from pyminuteman.kv.owner_liveness import Presence  # noqa: E402
@@ -222,7 +222,8 @@ async def answer_costs(watch: Watch, backends: int, turns: int) -> dict[str, Any
 
         found = {}
         try:
-            served = NodeAPI(events=node.events, observe=node.observe, commands=cast("NodeOperations", None))  # it is only read
+            unused: Any = None  # the node is only read
+            served = NodeAPI(events=node.events, observe=node.observe, commands=unused, waits=unused)
             async with open_api(served, ApiOptions(socket=path), page=WebPage(), guard_limits=GuardLimits(seconds=300)):
                 for name, targets in ANSWERS.items():
                     await trio.to_thread.run_sync(client.ask, targets[-1])

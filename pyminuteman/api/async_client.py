@@ -5,7 +5,7 @@ Needs httpx2 and msgspec, from the extra ``client``. The blocking client is :mod
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from errno import EAGAIN, EINVAL, ENOTCONN
 from itertools import count
@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, Self, TypeVar
 
+from pyminuteman.api import verbs
 from pyminuteman.api.client import DEFAULT_SOCKET
 from pyminuteman.api.client_errors import (
     DaemonError,
@@ -23,9 +24,12 @@ from pyminuteman.api.client_errors import (
     pause_seconds,
     refusal,
     request_failed,
+    version_mismatch,
 )
+from pyminuteman.api.waiting import check_timeout
 from pyminuteman.extras import needs_extra
 from pyminuteman.sources.sse import EventDecoder, ServerEvent
+from pyminuteman.vips.model import VIP, Backend
 
 with needs_extra("client"):
     import anyio
@@ -36,6 +40,7 @@ with needs_extra("client"):
     from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse
 
 _VERSION: Final = 1
+_WAIT_SECONDS: Final = 60.0
 _EVENT_SILENCE_SECONDS: Final = 60.0
 """The daemon sends a keepalive every 15 s."""
 _CALLS_AT_ONCE: Final = 16
@@ -60,13 +65,15 @@ class AsyncDaemonClient:
 
     Args:
         path: The daemon's socket.
-        timeout_seconds: Total time limit for each call, including the wait for its turn.
+        timeout_seconds: Total time limit for each call, including the wait for its turn. A wait makes many calls.
+        source: The push source whose VIPs :meth:`set_vips` replaces. It is needed only if the daemon has several.
     """
 
-    def __init__(self, path: Path | str = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0) -> None:
-        self._path, self._timeout_seconds = Path(path), timeout_seconds
+    def __init__(self, path: Path | str = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0, source: str = "") -> None:
+        self._path, self._timeout_seconds, self._source = Path(path), timeout_seconds, source
         self._http = HttpClient("http://minuteman", HttpOptions(unix_socket=self._path, timeout_seconds=timeout_seconds))
         self._turns = anyio.Semaphore(_CALLS_AT_ONCE)
+        self._pushing = anyio.Lock()
         self._random = Random()  # noqa: S311 - for jitter
 
     async def __aenter__(self) -> Self:
@@ -86,7 +93,7 @@ class AsyncDaemonClient:
 
     async def vips(self) -> list[schema.VIP]:
         """All VIPs with their backends, including why a backend is out."""
-        return (await self.backends()).vips
+        return await self._run(verbs.vips())
 
     async def backends(self, *, since: str = "") -> schema.Backends:
         """VIPs and refused claims. Pass the ``at`` of an earlier result as ``since`` to get only changed VIPs."""
@@ -100,24 +107,50 @@ class AsyncDaemonClient:
         """Current drains, with the nodes that still have connections to each target."""
         return (await self._get("/v1/drains", schema.Drains)).drains
 
-    async def drain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
+    async def set_vips(self, vips: Iterable[VIP], *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
+        """Replace the VIPs of this client's push source, and wait until they work on the daemon's host.
+
+        The result and the errors are those of :meth:`pyminuteman.node.Node.set_vips`. It also raises ``NoSuchThing`` if the
+        push source is missing or is not clear, and ``DaemonRefused`` for a check that names a program or a file.
+        """
+        check_timeout(timeout_seconds)
+        async with self._pushing:  # so that concurrent calls take effect in their order
+            source = await self._run(verbs.push(vips, self._source))
+        return await self._run(verbs.wait_balanced(source, timeout_seconds, anyio.current_time))
+
+    async def wait_ready(
+        self, backend: str | Backend, *, vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+    ) -> None:
+        """Wait until a backend is ready, as :meth:`pyminuteman.node.Node.wait_ready` does, or raise ``NotReady``.
+
+        A wait outlasts a restart of the daemon. If the daemon is still away at the end, it raises ``DaemonUnreachable``.
+        """
+        await self._run(verbs.wait_ready(backend, vip, timeout_seconds, anyio.current_time))
+
+    async def wait_drained(
+        self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+    ) -> None:
+        """Wait until a drain has finished, as :meth:`pyminuteman.node.Node.wait_drained` does, or raise ``NotDrained``."""
+        await self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, anyio.current_time))
+
+    async def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
         """Take a node, or a backend, out of service on all nodes; connections that it has continue.
 
         Args:
             node: Name, label or id.
-            backend: Instead of a node, an address and port: ``10.0.0.5:8080``.
+            backend: Instead of a node, a ``Backend`` or an address and port: ``10.0.0.5:8080``.
             vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all.
             reason: Shown with the drain on all nodes.
         """
-        await self._post("/v1/drain", schema.Done, _target(node, backend, vip), reason=reason)
+        await self._run(verbs.mark("/v1/drain", verbs.target(node, backend, vip), reason))
 
-    async def undrain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
+    async def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
         """Undo a drain. Name the target as in :meth:`drain`."""
-        await self._post("/v1/undrain", schema.Done, _target(node, backend, vip), reason=reason)
+        await self._run(verbs.mark("/v1/undrain", verbs.target(node, backend, vip), reason))
 
-    async def set_weight(self, backend: str, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
+    async def set_weight(self, backend: str | Backend, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
         """Override a backend's weight (0 to 65535) on all nodes; None restores the source's weight."""
-        await self._post("/v1/weight", schema.Done, _target("", backend, vip), weight=weight, reason=reason)
+        await self._post("/v1/weight", schema.Done, verbs.target("", backend, vip), weight=weight, reason=reason)
 
     async def forget(self, node: str) -> None:
         """Forget a dead member, by name, label or id, on all nodes. What only it claimed is removed."""
@@ -152,6 +185,24 @@ class AsyncDaemonClient:
 
             yield await self._in_turn(begin, is_change=False)
 
+    async def _run(self, steps: verbs.Steps[T]) -> T:
+        try:
+            step = next(steps)
+            while True:
+                if isinstance(step, verbs.Pause):
+                    await anyio.sleep(step.seconds)
+                    step = next(steps)
+                    continue
+                try:
+                    answer = await self._request(step.method, step.route, step.answer, body=step.body)
+                except DaemonError as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(answer)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+
     async def _get(self, route: str, answer: type[AnswerT], **query: str) -> AnswerT:
         return await self._request("GET", route, answer, query=query)
 
@@ -165,7 +216,7 @@ class AsyncDaemonClient:
 
         result = _decode(await self._in_turn(exchange, is_change=method != "GET"), answer, self._path)
         if result.version != _VERSION:
-            raise _version_mismatch(self._path, f"version {result.version} of the API")
+            raise version_mismatch(self._path, f"version {result.version} of the API")
         return result
 
     async def _in_turn(self, attempt: Callable[[], Awaitable[T]], *, is_change: bool) -> T:
@@ -232,22 +283,13 @@ class _Hello(msgspec.Struct):
     id: int
 
 
-def _target(node: str, backend: str, vip: str | None) -> dict[str, str]:
-    """The arguments that are set; the daemon validates the combination."""
-    return {key: value for key, value in {"node": node, "backend": backend, "vip": vip}.items() if value}
-
-
 def _decode(body: bytes | str, shape: type[T], path: Path) -> T:
     try:
         return msgspec.json.decode(body, type=shape)
     except msgspec.ValidationError as error:
-        raise _version_mismatch(path, str(error)) from None
+        raise version_mismatch(path, str(error)) from None
     except (msgspec.DecodeError, RecursionError):
         raise DaemonUnreachable(f"the server at {path} is not minuteman: its response is not JSON") from None
-
-
-def _version_mismatch(path: Path, what: str) -> DaemonUnreachable:
-    return DaemonUnreachable(f"unsupported response from the daemon at {path} ({what}): use the same release for both")
 
 
 def _daemon_error(error: HttpError, path: Path, *, is_change: bool) -> DaemonError:

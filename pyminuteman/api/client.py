@@ -7,15 +7,16 @@ from __future__ import annotations
 
 import http.client
 import json
+import select
 import socket
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import Any, BinaryIO, Final, Self, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, Self, TypeVar, cast
 from urllib.parse import quote, urlencode
 
 from pyminuteman.api.client_errors import (
@@ -27,14 +28,22 @@ from pyminuteman.api.client_errors import (
     pause_seconds,
     refusal,
     request_failed,
+    version_mismatch,
 )
 
+if TYPE_CHECKING:
+    from pyminuteman.api import schema
+    from pyminuteman.api.verbs import Call, Steps
+    from pyminuteman.vips.model import VIP, Backend
+
+T = TypeVar("T")
 DEFAULT_SOCKET: Final = Path("/run/minuteman/api.sock")
 _MAX_BODY_BYTES: Final = 256 << 20
 _MAX_LINE_BYTES: Final = 1 << 20
 _EVENT_SILENCE_SECONDS: Final = 60.0
 """The daemon sends a keepalive every 15 s."""
 _MAX_REFUSAL_BYTES: Final = 65536
+_WAIT_SECONDS: Final = 60.0
 
 
 class _LentReader:
@@ -71,6 +80,14 @@ class _UnixConnection(http.client.HTTPConnection):
         self.sock.settimeout(self.timeout)
         self.sock.connect(str(self._path))
         self._reader = self.sock.makefile("rb")
+
+    def is_stale(self) -> bool:
+        """Whether the daemon has closed it while it was idle, as it does after 30 s and when it restarts."""
+        if self.sock is None:
+            return False
+        poll = select.poll()
+        poll.register(self.sock, select.POLLIN)
+        return bool(poll.poll(0))
 
     def close_reader(self) -> None:
         """It holds the descriptor too, and outlasts ``close`` so that the last response can be read."""
@@ -146,6 +163,8 @@ class _Channel:
     def _send_once(self, method: str, path: str, body: Mapping[str, Any] | None) -> http.client.HTTPResponse:
         content = None if body is None else json.dumps(body).encode()
         headers = {} if content is None else {"content-type": "application/json"}
+        if self._connection.is_stale():
+            self.close()
         reused = self._connection.sock is not None
         try:
             response = self._exchange(method, path, content, headers)
@@ -199,11 +218,12 @@ class DaemonClient:
     Args:
         path: The daemon's socket.
         timeout_seconds: Time limit for getting a turn, for connecting and for each read.
+        source: The push source whose VIPs :meth:`set_vips` replaces. It is needed only if the daemon has several.
     """
 
-    def __init__(self, path: Path = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0) -> None:
-        self._path, self._timeout_seconds = path, timeout_seconds
-        self._channel = _Channel(path, timeout_seconds)
+    def __init__(self, path: Path | str = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0, source: str = "") -> None:
+        self._path, self._timeout_seconds, self._source = Path(path), timeout_seconds, source
+        self._channel = _Channel(self._path, timeout_seconds)
         self._turn = threading.Lock()
         self._streams: set[_Channel] = set()
 
@@ -217,6 +237,57 @@ class DaemonClient:
         """Close the connection and any event stream."""
         for channel in (self._channel, *self._streams.copy()):
             channel.close()
+
+    # The node's verbs. They import their types when they are called, so that commands start quickly.
+
+    def vips(self) -> list[schema.VIP]:
+        """All VIPs with their backends, including why a backend is out."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        return self._run(verbs.vips())
+
+    def set_vips(self, vips: Iterable[VIP], *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
+        """Replace the VIPs of this client's push source, and wait until they work on the daemon's host.
+
+        The result and the errors are those of :meth:`pyminuteman.node.Node.set_vips`. It also raises ``NoSuchThing`` if the
+        push source is missing or is not clear, and ``DaemonRefused`` for a check that names a program or a file.
+        """
+        from pyminuteman.api import verbs, waiting  # noqa: PLC0415
+
+        waiting.check_timeout(timeout_seconds)
+        source = self._run(verbs.push(vips, self._source))
+        return self._run(verbs.wait_balanced(source, timeout_seconds, _now))
+
+    def wait_ready(self, backend: str | Backend, *, vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS) -> None:
+        """Wait until a backend is ready, as :meth:`pyminuteman.node.Node.wait_ready` does, or raise ``NotReady``.
+
+        A wait outlasts a restart of the daemon. If the daemon is still away at the end, it raises ``DaemonUnreachable``.
+        """
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        self._run(verbs.wait_ready(backend, vip, timeout_seconds, _now))
+
+    def wait_drained(
+        self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+    ) -> None:
+        """Wait until a drain has finished, as :meth:`pyminuteman.node.Node.wait_drained` does, or raise ``NotDrained``."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, _now))
+
+    def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
+        """Take a node, or a backend, out of service on all hosts, as :meth:`pyminuteman.node.Node.drain` does."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        self._run(verbs.mark("/v1/drain", verbs.target(node, backend, vip), reason))
+
+    def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
+        """Undo a drain. Name the target as in :meth:`drain`."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        self._run(verbs.mark("/v1/undrain", verbs.target(node, backend, vip), reason))
+
+    # Any route, as plain data
 
     def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
         """Fetch a JSON route: ``get("/v1/status")``.
@@ -278,6 +349,38 @@ class DaemonClient:
             self._streams.discard(channel)
             channel.close()
         raise DaemonUnreachable("the daemon closed the event stream unexpectedly; see its log")
+
+    def _run(self, steps: Steps[T]) -> T:
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        try:
+            step = next(steps)
+            while True:
+                if isinstance(step, verbs.Pause):
+                    time.sleep(step.seconds)
+                    step = next(steps)
+                    continue
+                try:
+                    answer = self._typed(step)
+                except DaemonError as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(answer)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+
+    def _typed(self, call: Call) -> object:
+        from pyminuteman.api.structs import from_plain  # noqa: PLC0415
+
+        plain = self._json(call.method, call.route, call.body)
+        try:
+            answer = from_plain(call.answer, dict(plain))
+        except (TypeError, ValueError) as error:
+            raise version_mismatch(self._path, str(error)) from None
+        if answer.version != 1:
+            raise version_mismatch(self._path, f"version {answer.version} of the API")
+        return answer
 
     def _json(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> Any:
         return self._parse(self._body(method, path, body))

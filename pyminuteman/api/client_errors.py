@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from pyminuteman.errors import MinutemanError
+from pyminuteman.errors import MinutemanError, NoSuchThing, NotNow
 
 _FORBIDDEN: Final = frozenset({401, 403})
 _PRINTED_MAX: Final = 300
@@ -41,6 +41,18 @@ class DaemonRefused(DaemonError):
         self.status, self.code = status, code
 
 
+class _NoSuchThing(DaemonRefused, NoSuchThing):
+    """A refusal for which a program's node raises ``NoSuchThing``."""
+
+
+class _BadRequest(_NoSuchThing, ValueError):
+    """A node raises ``NoSuchThing`` for a malformed target, and ``ValueError`` for other arguments. The API has one code."""
+
+
+class _NotNow(DaemonRefused, NotNow):
+    """A refusal for which a program's node raises ``NotNow``."""
+
+
 class _QueueFull(DaemonUnreachable):
     """The socket's queue of new connections is full. Nothing was sent."""
 
@@ -48,6 +60,27 @@ class _QueueFull(DaemonUnreachable):
 def is_busy(error: DaemonError) -> bool:
     """Whether the daemon had no room for the request and did not begin it, so that even a change can be sent again."""
     return isinstance(error, _QueueFull) or (isinstance(error, DaemonRefused) and error.code == "busy")
+
+
+def may_pass(error: DaemonError) -> bool:
+    """Whether a wait goes on after this error, because the daemon may be restarting or busy."""
+    if isinstance(error, DaemonRefused):
+        return error.code in {"busy", "too_long"}
+    return isinstance(error, DaemonUnreachable)
+
+
+def refused(status: int, code: str, message: str, hint: str) -> DaemonRefused:
+    """A refusal that is also the error which a node raises, so that one program works with both."""
+    if code.startswith("no_such_") or code == "ambiguous":
+        return _NoSuchThing(status, code, message, hint)
+    kind = {"bad_request": _BadRequest, "not_now": _NotNow}.get(code, DaemonRefused)
+    return kind(status, code, message, hint)
+
+
+def too_old() -> DaemonRefused:
+    """The error for a daemon that lacks ``/v1/wait``."""
+    hint = "upgrade it, and restart it (systemctl restart minuteman)"
+    return DaemonRefused(404, "not_found", "the running daemon is older than 0.3.0, and cannot wait for a deploy", hint)
 
 
 def pause_seconds(refusals: int, random: Random) -> float:
@@ -82,6 +115,11 @@ def request_failed(why: str, path: Path, *, is_change: bool) -> DaemonError:
     return DaemonUnreachable(f"request to the daemon at {path} failed ({why}): {hint}")
 
 
+def version_mismatch(path: Path, what: str) -> DaemonUnreachable:
+    """The error for a response that this client cannot read."""
+    return DaemonUnreachable(f"unsupported response from the daemon at {path} ({what}): use the same release for both")
+
+
 def refusal(status: int, body: bytes, path: Path) -> DaemonError:
     """The error for an HTTP error response."""
     try:
@@ -94,4 +132,4 @@ def refusal(status: int, body: bytes, path: Path) -> DaemonError:
     message = message or f"it answered {status}"
     if status in _FORBIDDEN:
         return DaemonForbidden(f"{message}; {hint or f'run this as root, or as a member of the group of {path}'}")
-    return DaemonRefused(status, code, message, hint)
+    return refused(status, code, message, hint)

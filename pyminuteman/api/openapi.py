@@ -66,6 +66,25 @@ class ForgetRequest(Struct, forbid_unknown_fields=True):
     node: Annotated[str, schema.described("Name, label or id. 409 unless it is down or has left.", minLength=1)]
 
 
+class WaitRequest(Struct, forbid_unknown_fields=True):
+    """What to wait for. Name one source, node or backend."""
+
+    until: Annotated[
+        str,
+        schema.described(
+            "balanced: the VIPs of a source have reached this host's kernel; ready: a backend passes its check and is in use; "
+            "drained: no node has connections to a drained node or backend; "
+            "checked: a backend, or each backend of a node, passes a check that begins now",
+            enum=["balanced", "ready", "drained", "checked"],
+        ),
+    ]
+    source: str | None = None
+    node: Annotated[str, schema.described("Name, label or id.")] | None = None
+    backend: schema.BackendText | None = None
+    vip: schema.VIPText | None = None
+    timeout_seconds: Annotated[float, schema.described("The answer takes at most this long, or 8 s.", exclusiveMinimum=0)] = 8
+
+
 class Nothing(Struct, forbid_unknown_fields=True):
     """An empty object."""
 
@@ -75,6 +94,7 @@ _NAMED: Final = (
     *(schema.Drains, schema.Drain, schema.Backends, schema.VIP, schema.Backend, schema.Refusal, schema.Statistics),
     schema.History,
     *(schema.Events, schema.Event, schema.Config, schema.Done, schema.Reloaded, schema.Pushed),
+    *(schema.Waited, WaitRequest),
     *(WeightRequest, ConfirmRequest, ForgetRequest, Nothing),
 )
 """Schemas referenced by name; all others are inlined."""
@@ -315,6 +335,7 @@ def document() -> Plain:
             "/v1/openapi.json": _get("openapi", "This document", "OpenAPI"),
             "/v1/drain": _post("drain", "Take a node or a backend out of service, on all nodes", "DrainRequest"),
             "/v1/undrain": _post("undrain", "Undo a drain", "DrainRequest"),
+            "/v1/wait": _post("wait", "Ask whether a wait of a deploy is over", "WaitRequest", "Waited"),
             "/v1/weight": _post("weight", "Set a backend's weight, or restore the weight from its source", "WeightRequest"),
             "/v1/forget": _post("forget", "Forget a dead member and its claims, on all nodes", "ForgetRequest"),
             "/v1/reload": _reload(),

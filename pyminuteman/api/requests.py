@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Final, TypeVar
 
 from starlette.requests import Request
@@ -22,6 +23,13 @@ from pyminuteman.vips.resolution import BackendTarget
 
 T = TypeVar("T")
 _PLAN_ID: Final = re.compile("[0-9a-f]{16}")
+_WAIT_TARGETS: Final = {
+    "balanced": ("source",),
+    "ready": ("backend",),
+    "drained": ("node", "backend"),
+    "checked": ("node", "backend"),
+}
+"""The keys that may name the target of each wait."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +47,18 @@ class WeightRequest:
     target: BackendTarget
     weight: int | None
     reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class WaitRequest:
+    """What a client waits for. The names are not looked up yet, and are empty if they are not given."""
+
+    until: str
+    timeout_seconds: float
+    node: str
+    backend: str
+    vip: str
+    source: str
 
 
 def _bad(message: str, hint: str = "see /v1/openapi.json") -> ApiError:
@@ -118,6 +138,28 @@ async def read_confirm(request: Request) -> tuple[str, str]:
         what = "is missing" if not identity else "is not 16 hexadecimal digits"
         raise _bad(f"id {what}: name the plan to confirm", "it is held_back.id of the namespace in /v1/status")
     return namespace, identity
+
+
+async def read_wait(request: Request) -> WaitRequest:
+    """Parse the body of ``/v1/wait``."""
+    row = await _row(request, {"until", "timeout_seconds", "node", "backend", "vip", "source"})
+    until, node, backend, vip, source = (_text(row, key) for key in ("until", "node", "backend", "vip", "source"))
+    if until not in _WAIT_TARGETS:
+        raise _bad(f"until is not one of {', '.join(_WAIT_TARGETS)}")
+    given = [key for key, text in (("node", node), ("backend", backend), ("source", source)) if text]
+    if len(given) != 1 or given[0] not in _WAIT_TARGETS[until]:
+        raise _bad(f"a wait until {until} needs one {' or '.join(_WAIT_TARGETS[until])}, and no other target")
+    if vip and not backend:
+        raise _bad("vip goes with backend")
+    seconds = row.get("timeout_seconds", inf)
+    if type(seconds) not in {int, float} or not seconds > 0:
+        raise _bad("timeout_seconds is not a number above 0")
+    return WaitRequest(until, seconds, node, backend, vip, source)
+
+
+def _text(row: Mapping[str, Any], key: str) -> str:
+    text: str = _checked(lambda: get(row, key, (), str, ""))
+    return text
 
 
 async def read_nothing(request: Request) -> None:

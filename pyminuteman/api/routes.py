@@ -34,6 +34,7 @@ from pyminuteman.api.requests import read_body, read_confirm, read_forget, read_
 from pyminuteman.api.traffic_views import history_view
 from pyminuteman.api.views import drains_view, members_view, status_view, topology_view
 from pyminuteman.api.vip_views import legacy_vips_view
+from pyminuteman.api.wait_route import answer_wait
 from pyminuteman.controller.node_api import NodeAPI, NoSuchThing, NotNow, Reloaded
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.errors import MinutemanError
@@ -42,6 +43,8 @@ from pyminuteman.sources.document import parse_document
 
 _METRICS_SECONDS: Final = 1.0
 _HISTORY_SECONDS: Final = 5.0
+_CATCH_UP_SECONDS: Final = 5.0
+"""Half of the time that a request may take. The change is stored, so it is done even if the kernel is late."""
 _MAX_PROBLEMS: Final = 20
 """Limit on the problems listed when a push is rejected."""
 
@@ -98,6 +101,7 @@ class Routes:
             Route("/v1/openapi.json", self._openapi),
             Route("/v1/drain", self._drain, methods=["POST"]),
             Route("/v1/undrain", self._undrain, methods=["POST"]),
+            Route("/v1/wait", partial(answer_wait, self._node), methods=["POST"]),
             Route("/v1/weight", self._weight, methods=["POST"]),
             Route("/v1/forget", self._forget, methods=["POST"]),
             Route("/v1/reload", self._reload, methods=["POST"]),
@@ -135,11 +139,13 @@ class Routes:
     async def _drain(self, request: Request) -> Response:
         change = await read_mark(request, await self._node.observe())
         await self._apply(self._node.commands.drain(change.target, by=await _caller(request), reason=change.reason))
+        await self._catch_up()
         return _done(schema.Done())
 
     async def _undrain(self, request: Request) -> Response:
         change = await read_mark(request, await self._node.observe())
         await self._apply(self._node.commands.undrain(change.target, by=await _caller(request), reason=change.reason))
+        await self._catch_up()
         return _done(schema.Done())
 
     async def _weight(self, request: Request) -> Response:
@@ -187,11 +193,19 @@ class Routes:
             places = abbreviate([f"{problem['where']}: {problem['reason']}" for problem in problems], _MAX_PROBLEMS, "; ")
             text = f"the document has {len(problems)} {'error' if len(problems) == 1 else 'errors'}: {places}"
             raise ApiError(422, "no_vips", text, "nothing was changed; correct every error and send it again")
-        return _done(schema.Pushed(changed=self._push_now(name, state), vips=len(state.vips)))
+        changed = self._push_now(name, state)
+        await self._node.save_push(name, state)
+        return _done(schema.Pushed(changed=changed, vips=len(state.vips)))
 
     def _push_now(self, name: str, state: SourceState) -> bool:
         self._writes += 1
         return self._node.commands.push(name, state)
+
+    async def _catch_up(self) -> None:
+        """Let a change reach this host's kernel, so that a wait that follows it does not see the state from before."""
+        with trio.move_on_after(_CATCH_UP_SECONDS):
+            await self._node.waits.applied()
+        self._writes += 1
 
     async def _apply(self, operation: Awaitable[Any]) -> Any:
         try:

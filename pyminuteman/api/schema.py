@@ -582,6 +582,15 @@ class Reloaded(Done, kw_only=True):
     remarks: list[Annotated[str, described("A warning.")]]
 
 
+class Waited(Answer, kw_only=True):
+    """Whether a wait is over."""
+
+    over: Annotated[bool, described("If it is false, ask again.")]
+    obstacle: Annotated[str, described("What is in the way. Human-readable; empty if the time ran out first.")] = ""
+    problems: Annotated[list[Problem], described("For balanced: why VIPs do not work.")] = field(default_factory=list)
+    held_back: HeldBack | None = None
+
+
 class Pushed(Done, kw_only=True):
     """The pushed VIPs were accepted."""
 

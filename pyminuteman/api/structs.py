@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
-from functools import wraps
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, ClassVar, Self, dataclass_transform
+from functools import cache, wraps
+from types import SimpleNamespace, UnionType
+from typing import TYPE_CHECKING, Any, ClassVar, Self, Union, dataclass_transform, get_args, get_origin, get_type_hints
 
 
 @dataclass_transform(field_specifiers=(dataclasses.field,))
@@ -39,6 +39,30 @@ class Struct:
     def to_dict(self) -> dict[str, Any]:
         """The fields as plain values, as the HTTP API has them."""
         return dataclasses.asdict(self)
+
+
+def from_plain(kind: Any, value: Any) -> Any:
+    """The inverse of :meth:`Struct.to_dict`, for the client that has no msgspec. It skips the fields of newer daemons.
+
+    Raises:
+        TypeError: The value does not have that shape.
+    """
+    if value is None:
+        return None
+    origin = get_origin(kind)
+    if origin in {Union, UnionType}:  # always with None, which comes last
+        return from_plain(get_args(kind)[0], value)
+    if origin is list:
+        return [from_plain(get_args(kind)[0], item) for item in value]
+    if not hasattr(kind, "__dataclass_fields__"):
+        return value
+    return kind(**{name: from_plain(inner, value[name]) for name, inner in _field_types(kind) if name in value})
+
+
+@cache
+def _field_types(kind: Any) -> list[tuple[str, Any]]:
+    hints = get_type_hints(kind, localns={"dataclasses": dataclasses})
+    return [(field.name, hints[field.name]) for field in dataclasses.fields(kind)]
 
 
 def _use_keyword(cls: Any, keyword: str) -> None:

@@ -9,6 +9,7 @@ from typing import Final
 from pyminuteman.addresses import NodeId, parse_endpoint
 from pyminuteman.api.traffic_views import service_text
 from pyminuteman.controller.node_api import NoSuchThing
+from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.vips.model import BackendKey, InvalidVIPError, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
@@ -65,6 +66,11 @@ def find_backend(text: str, vip_text: str, observation: Observation) -> BackendT
         where = "any VIP" if vip is None else str(vip)
         raise BadTarget(404, "no_such_backend", f"there is no backend {backend} behind {where}", "see /v1/backends")
     return vip, backend
+
+
+def find_target(node: str, backend: str, vip: str, observation: Observation) -> OverrideTarget:
+    """Find the node if one is named, and otherwise the backend."""
+    return find_node(node, observation) if node else find_backend(backend, vip, observation)
 
 
 def find_vip(text: str, observation: Observation) -> VIPKey:

@@ -52,6 +52,18 @@ def backends_view(
     )
 
 
+def is_checked(observation: Observation, vip: VIPKey, backend: Backend, claims: Iterable[Claim]) -> bool:
+    """Whether any node checks a backend behind a VIP that has these claims."""
+    found = observation.verdicts.get((vip, backend.key))
+    if found is None:
+        return vip.protocol is Protocol.TCP and observation.has_default_check(backend)
+    if found.own is not None:
+        return True
+    if found.verdict is not Verdict.UNKNOWN:
+        return True
+    return any(claim.check_kind for claim in claims)  # its first result is on its way
+
+
 def _refusal(names: Names, refusal: Refusal) -> schema.Refusal:
     return schema.Refusal(
         vip=str(refusal.vip),
@@ -210,18 +222,8 @@ class _ViewBuilder:
             retried=observation.retried.get(key, 0),
             slow_start_percent=kernel.slow_starts.get(key),
             listed_only_by=listed_only_by,
-            checked=self.is_checked(vip, backend),
+            checked=is_checked(observation, vip, backend, self.claims.get(vip, ())),
         )
-
-    def is_checked(self, vip: VIPKey, backend: Backend) -> bool:
-        found = self.observation.verdicts.get((vip, backend.key))
-        if found is None:
-            return vip.protocol is Protocol.TCP and self.observation.has_default_check(backend)
-        if found.own is not None:
-            return True
-        if found.verdict is not Verdict.UNKNOWN:
-            return True
-        return any(claim.check_kind for claim in self.claims.get(vip, ()))  # its first result is on its way
 
     def detail(self, exclusion: Exclusion | None) -> str:
         if exclusion is None:

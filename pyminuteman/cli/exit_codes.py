@@ -40,7 +40,7 @@ Exit codes:
   2    wrong usage, or not confirmed
   3    there is something to do: ipvs plan; doctor, when --fix would do it
   4    partly failed; the rest is done
-  5    drain: the time is up, with connections left or cut
+  5    drain: the time is up, with connections left or cut, or no passed check
   6    run: this node has left the cluster for good
   69   no daemon answers; or the kernel lacks IPVS or a requested feature
   77   not permitted: run it as root, or as a member of the group minuteman

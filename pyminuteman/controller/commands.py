@@ -42,6 +42,8 @@ class Commands(NodeOperations):
         self._floating = floating
         self._runner = runner
         self._store = runner.store
+        self.pushed: dict[str, SourceState] = {}
+        """The last state that each source was given, which its runner may not have read yet."""
 
     async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
         await self._write_override(overrides.drain(self._store, target, by=by, reason=reason, at=self._now()))
@@ -116,6 +118,7 @@ class Commands(NodeOperations):
     def push(self, source: str, state: SourceState) -> bool:
         for runner in self._runner.runners:
             if runner.name == source and isinstance(runner.source, PushSource):
+                self.pushed[source] = state
                 return runner.source.push(state)
         raise NoSuchThing(f"there is no source {source!r} that accepts pushes")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -12,17 +12,10 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.status.snapshot import Observation
-from pyminuteman.errors import MinutemanError
+from pyminuteman.errors import NoSuchThing as NoSuchThing
+from pyminuteman.errors import NotNow as NotNow
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.resolution import BackendTarget
-
-
-class NoSuchThing(MinutemanError):
-    """No such source, namespace, node or backend. Nothing was changed; the message lists what exists."""
-
-
-class NotNow(MinutemanError):
-    """The operation is not possible now: the store is not writable, or nothing is held back. Nothing was changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,9 +66,35 @@ class NodeOperations(Protocol):
         """Replace the state of a push source; return whether it changed."""
 
 
+class NodeWaits(Protocol):
+    """What a deploy waits for. A ``why_not`` method looks once, and returns what is in the way, or an empty text.
+
+    Targets are texts as in requests, because they may not exist yet. The caller sets the deadline.
+    """
+
+    async def applied(self, sources: Collection[str] = ()) -> None:
+        """Wait until these sources are read, and until this host's kernel has caught up with all commands."""
+
+    async def problems(self, sources: Collection[str]) -> list[tuple[str, str]]:
+        """The kind and the text of each reason why a VIP of these sources does not work on this host."""
+
+    async def why_not_ready(self, backend: str, vip: str) -> str:
+        """Whether a backend passes its check, and this host sends it connections or has it standing by."""
+
+    async def why_not_drained(self, node: str, backend: str, vip: str) -> str:
+        """Whether every live node has applied a drain, and has no connections to its target."""
+
+    async def why_not_checked(self, node: str, backend: str, vip: str) -> str:
+        """Whether a backend, or every backend of a node, passes a check that begins now. It may be drained."""
+
+
 class _Observe(Protocol):
     async def __call__(self, *, statistics: bool = False) -> Observation:
         """The node's current status; with ``statistics``, including the kernel's counters."""
+
+
+async def _save_nothing(_source: str, _state: SourceState) -> None:
+    await trio.lowlevel.checkpoint()
 
 
 async def _refuse_reload() -> Reloaded:
@@ -85,11 +104,12 @@ async def _refuse_reload() -> Reloaded:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeAPI:
-    """What the HTTP API is given of a node. The last three differ between the daemon and a program.
+    """What the HTTP API is given of a node. The last four differ between the daemon and a program.
 
     Attributes:
         plain_config: Returns the configuration, without secrets.
         pushed_sources: Returns the names of the sources that clients may push states to.
+        save_push: Saves the state that has just been pushed to a source, for the next start.
         reload: Reloads the configuration. If that or a file that it names is invalid, it raises
             :class:`~pyminuteman.errors.MinutemanError` and changes nothing.
     """
@@ -97,6 +117,8 @@ class NodeAPI:
     events: EventLog
     observe: _Observe
     commands: NodeOperations
+    waits: NodeWaits
     plain_config: Callable[[], Mapping[str, Any]] = dict
     pushed_sources: Callable[[], Sequence[str]] = tuple
+    save_push: Callable[[str, SourceState], Awaitable[None]] = _save_nothing
     reload: Callable[[], Awaitable[Reloaded]] = _refuse_reload

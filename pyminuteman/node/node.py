@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
@@ -14,9 +14,10 @@ from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.nurseries import open_background
 from pyminuteman._util.portal.proxies import Proxy
 from pyminuteman.api import schema
-from pyminuteman.api.targets import checked_reason, find_backend, find_node
+from pyminuteman.api.targets import checked_reason, find_backend, find_node, find_target
 from pyminuteman.api.views import drains_view, held_back_view, members_view, status_view
 from pyminuteman.api.vip_views import backends_view
+from pyminuteman.api.waiting import backend_text, not_drained, not_in_kernel, not_ready
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.node_api import NodeAPI
@@ -27,12 +28,11 @@ from pyminuteman.node.composition import PROGRAM
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotBalanced, NotNow
 from pyminuteman.node.events import EventStream
-from pyminuteman.node.shortfall import shortfall
-from pyminuteman.node.waits import until_drained, until_ready
-from pyminuteman.sources.base import SourceState
+from pyminuteman.node.saved_pushes import SavedPushes
+from pyminuteman.node.waits import Waits, until
 from pyminuteman.sources.push import state_of
 from pyminuteman.vips.check_files import require_files
-from pyminuteman.vips.model import VIP, WEIGHT_MAX
+from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend
 
 if TYPE_CHECKING:
     from pyminuteman._util.portal.proxies import blocking, streaming
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
 CLOSED: Final = "this node is closed"
 _WAIT_SECONDS: Final = 60.0
 """At its start, a node may wait 10 s for the store and 10 s for its sources."""
-_POLL_SECONDS: Final = 0.002
 
 
 class Parts(NamedTuple):
@@ -50,10 +49,12 @@ class Parts(NamedTuple):
     status: StatusReader
     commands: Commands
     configurator: Configurator
+    waits: Waits
+    pushes: SavedPushes
 
     def api(self) -> NodeAPI:
         """What every HTTP API of this node has. Its owner adds the configuration, reloads and pushes."""
-        return NodeAPI(events=self.runner.events, observe=self.status.observe, commands=self.commands)
+        return NodeAPI(events=self.runner.events, observe=self.status.observe, commands=self.commands, waits=self.waits)
 
 
 def parts_of(node: Node) -> Parts:
@@ -76,7 +77,7 @@ class Node:
         self.leave_at_end = False
         self._parts, self._runner, self._commands = parts, parts.runner, parts.commands
         self._closed = closed
-        self._wanted: SourceState | None = None
+        self._waits = parts.waits
 
     @property
     def endpoint(self) -> str:
@@ -105,8 +106,7 @@ class Node:
         wanted = state_of(vips, "set_vips")
         for check in {vip.settings.check for vip in wanted.vips if vip.settings.check is not None}:
             require_files(check)  # not in a thread, so that concurrent calls take effect in their order
-        self._wanted = wanted
-        self._commands.push(PROGRAM, self._wanted)
+        self._commands.push(PROGRAM, wanted)
         return await self._wait({PROGRAM}, timeout_seconds)
 
     async def wait_balanced(self, *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
@@ -116,15 +116,17 @@ class Node:
         """
         self._must_be_open()
         names = {runner.name for runner in self._runner.runners}
-        return await self._wait(names - {PROGRAM} if self._wanted is None else names, timeout_seconds)
+        return await self._wait(names if PROGRAM in self._commands.pushed else names - {PROGRAM}, timeout_seconds)
 
-    async def wait_ready(self, backend: str, *, vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS) -> None:
+    async def wait_ready(
+        self, backend: str | Backend, *, vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+    ) -> None:
         """Wait until a backend passes its health check, and this host sends it connections or has it standing by.
 
         A backend is not ready while it is unchecked, drained, or in use only because its VIP fails open.
 
         Args:
-            backend: An address and port: ``10.0.0.5:8080``. If no VIP lists it yet, this waits for that too.
+            backend: A ``Backend``, or an address and port: ``10.0.0.5:8080``. If no VIP lists it yet, this waits for that too.
             vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all that list it.
             timeout_seconds: How long to wait.
 
@@ -132,28 +134,27 @@ class Node:
             NotReady: The time ran out. The message says why, such as the answer to the last check.
             NoSuchThing: ``backend`` is not an address with a port.
         """
-        await until_ready(self._runner, self._observe, str(backend), str(vip or ""), timeout_seconds)
+        text = backend_text(backend)
+        obstacle = await self._until(partial(self._waits.why_not_ready, text, str(vip or "")), timeout_seconds)
+        if obstacle is not None:
+            raise not_ready(text, timeout_seconds, obstacle)
+
+    async def _until(self, why_not: Callable[[], Awaitable[str]], seconds: float) -> str | None:
+        async def look() -> str:
+            self._must_be_open()
+            return await why_not()
+
+        return await until(look, seconds)
 
     async def _wait(self, sources: Collection[str], seconds: float) -> schema.HeldBack | None:
         is_in_time = await self._applied(sources, seconds)
-        reconciler = self._runner.reconcilers[""]
-        is_doubtful = bool(reconciler.status.error) or not self._runner.store.is_complete
-        statistics = await reconciler.statistics(fresh=True) if is_doubtful else {}
-        observation = replace(await self._observe(), statistics=statistics)
-        set_up = self._runner.parts.host_status()
-        problems = shortfall(observation, sources, reconciler.options.services, set_up, is_read=is_doubtful)
+        self._must_be_open()
+        problems = [schema.Problem(*problem) for problem in await self._waits.problems(sources)]
         if not is_in_time:
-            problems.append(schema.Problem("timeout", f"the VIPs have not reached the kernel within {seconds:g} s"))
+            problems.append(not_in_kernel(seconds))
         if problems:
             raise NotBalanced(problems)
-        return held_back_view(reconciler.status)
-
-    def _are_read(self, sources: Collection[str]) -> bool:
-        return all(
-            runner.last == self._wanted if runner.name == PROGRAM else runner.last is not None or runner.source.status.failures
-            for runner in self._runner.runners
-            if runner.name in sources
-        )
+        return held_back_view(self._runner.reconcilers[""].status)
 
     # Status
 
@@ -185,7 +186,7 @@ class Node:
 
     # Operations
 
-    async def drain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
+    async def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
         """Take a node, or a backend, out of service on all hosts. Its open connections continue.
 
         The floating addresses of a drained node move to another node, if one can take them. That does cut the open connections
@@ -193,7 +194,7 @@ class Node:
 
         Args:
             node: Name, label or id.
-            backend: Instead of a node, an address and port: ``10.0.0.5:8080``.
+            backend: Instead of a node, a ``Backend`` or an address and port: ``10.0.0.5:8080``.
             vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all.
             reason: Shown with the drain on all nodes.
 
@@ -205,7 +206,7 @@ class Node:
         await self._applied()
 
     async def wait_drained(
-        self, *, node: str = "", backend: str = "", vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+        self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
     ) -> None:
         """Wait until every live node has applied a drain, and has no connections to its target. Name it as in :meth:`drain`.
 
@@ -214,18 +215,21 @@ class Node:
                 or has been removed from its VIPs.
             NoSuchThing: There is no such node, backend or VIP.
         """
-        await until_drained(self._observe, await self._target(node, backend, vip), str(node or backend), timeout_seconds)
+        node, text, vip = _named(node, backend, vip)
+        obstacle = await self._until(partial(self._waits.why_not_drained, node, text, vip), timeout_seconds)
+        if obstacle is not None:
+            raise not_drained(node or text, timeout_seconds, obstacle)
 
-    async def undrain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
+    async def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
         """Undo a drain. Name the target as in :meth:`drain`."""
         await self._commands.undrain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
         await self._applied()
 
-    async def set_weight(self, backend: str, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
+    async def set_weight(self, backend: str | Backend, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
         """Override a backend's weight (0 to 65535) on all hosts. None restores the source's weight."""
         if weight is not None and (type(weight) is not int or not 0 <= weight <= WEIGHT_MAX):
             raise ValueError(f"weight: expected a whole number from 0 to {WEIGHT_MAX}, or None, not {weight!r}")
-        target = find_backend(str(backend), str(vip or ""), await self._observe())
+        target = find_backend(backend_text(backend), str(vip or ""), await self._observe())
         if weight is None:
             await self._commands.clear_weight(target, by=await _user(), reason=checked_reason(reason))
         else:
@@ -266,11 +270,8 @@ class Node:
         self._must_be_open()
         return await self._parts.status.observe(statistics=statistics)
 
-    async def _target(self, node: str, backend: str, vip: str | None) -> OverrideTarget:
-        if bool(node) == bool(backend) or (node and vip):
-            raise ValueError("name either a node, or a backend with or without its vip")
-        observation = await self._observe()
-        return find_node(str(node), observation) if node else find_backend(str(backend), str(vip or ""), observation)
+    async def _target(self, node: str, backend: str | Backend, vip: str | None) -> OverrideTarget:
+        return find_target(*_named(node, backend, vip), await self._observe())
 
     async def _applied(self, sources: Collection[str] = (), seconds: float = _WAIT_SECONDS) -> bool:
         """Wait until these sources are read, and until this host's kernel has caught up. Return False if the time ran out."""
@@ -282,9 +283,7 @@ class Node:
         with trio.move_on_after(seconds) as deadline:
             async with open_background() as nursery:
                 nursery.start_soon(fail_at_end)
-                while not self._are_read(sources):  # noqa: ASYNC110 - sources do not signal failures
-                    await trio.sleep(_POLL_SECONDS)
-                await self._runner.wait_applied()
+                await self._waits.applied(sources)
         return not deadline.cancelled_caught
 
 
@@ -310,6 +309,13 @@ class BlockingNode(Proxy):
         forget = blocking(Node.forget)
         confirm = blocking(Node.confirm)
         reload_keys = blocking(Node.reload_keys)
+
+
+def _named(node: str, backend: str | Backend, vip: str | None) -> tuple[str, str, str]:
+    """The target of a drain as texts."""
+    if bool(node) == bool(backend) or (node and vip):
+        raise ValueError("name either a node, or a backend with or without its vip")
+    return str(node or ""), backend_text(backend or ""), str(vip or "")
 
 
 async def _user() -> str:

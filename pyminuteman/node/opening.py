@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import tempfile
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, closing
 from functools import partial
 from pathlib import Path
@@ -48,11 +48,13 @@ from pyminuteman.node.isolation_watch import watch_isolation
 from pyminuteman.node.joining import keep_keys
 from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts, parts_of
 from pyminuteman.node.notices import Notices, name_collisions
+from pyminuteman.node.saved_pushes import SavedPushes
 from pyminuteman.node.serving import serving
 from pyminuteman.node.shared_kernel import SharedKernel
 from pyminuteman.node.sole_node import be_sole_node
 from pyminuteman.node.token import read_token
 from pyminuteman.node.traffic_watch import watch_traffic
+from pyminuteman.node.unsaved import UnsavedFiles
 from pyminuteman.node.waits import Waits
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.vips.allocation import IPV4_RANGE
@@ -158,6 +160,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     double: Any = None if kernel is None else SharedKernel(kernel)
     reader, traffic_reader = (double or stack.enter_context(closing(NetlinkBackend())) for _ in range(2))
     await (await stack.enter_async_context(open_background())).start(be_sole_node, reader)
+    unsaved = stack.enter_context(UnsavedFiles(kernel_parts.state_directories(config) if kernel is None else ()))
     journal = Journal(config.node.state_directory) if config.host.setup and kernel is None else None
     # This is early, because the rest of the start may take longer than the lease of a floating address lasts.
     keeper = await stack.enter_async_context(keep_lans(config.host, journal, events))
@@ -216,12 +219,11 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         status.reporters.append(partial(name_collisions, configurator, names))
     floating = connect_floating(keeper, status, setup)
     commands = Commands(runner, floating)
-    nursery = await stack.enter_async_context(open_background())
-    nursery.start_soon(configurator.share_sources)
-    if request.is_program:
-        nursery.start_soon(_begin_without_vips, runner, commands)
-    nursery.start_soon(runner.run)
-    for part in (notices, common, watch):
+    pushes = SavedPushes(config.node.state_directory, runner, commands, unsaved.save)
+    status.reporters += [unsaved.problems, pushes.problems]
+    parts = Parts(runner, status, commands, configurator, Waits(runner, status, commands), pushes)
+    nursery = await _start_loop(parts, stack, leaves, is_program=request.is_program)
+    for part in (notices, common, watch, unsaved):
         nursery.start_soon(part.run)
     nursery.start_soon(watch.follow, events)
     nursery.start_soon(watch_traffic, traffic_reader, status.traffic, reconciler)
@@ -234,8 +236,28 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     closed = trio.Event()
     stack.callback(events.wake_readers)
     stack.callback(closed.set)
-    opened.append(Node(Parts(runner, status, commands, configurator, Waits(runner, status, commands)), closed))
+    opened.append(Node(parts, closed))
     return opened[0]
+
+
+async def _start_loop(parts: Parts, stack: AsyncExitStack, leaves: Callable[[], bool], *, is_program: bool) -> trio.Nursery:
+    """Start the control loop with what feeds its sources, and return the nursery that it runs in."""
+    if not is_program:  # a program sets its VIPs itself in every run
+        await parts.pushes.restore()
+        stack.push_async_callback(_empty_if_left, parts.pushes, leaves)
+    nursery = await stack.enter_async_context(open_background())
+    nursery.start_soon(parts.configurator.share_sources)
+    if is_program:
+        nursery.start_soon(_begin_without_vips, parts.runner, parts.commands)
+    else:
+        nursery.start_soon(parts.pushes.run)
+    nursery.start_soon(parts.runner.run)
+    return nursery
+
+
+async def _empty_if_left(pushes: SavedPushes, leaves: Callable[[], bool]) -> None:
+    if leaves():
+        await pushes.leave()
 
 
 async def _join(config: Configuration, membership: Membership) -> None:

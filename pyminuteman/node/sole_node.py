@@ -62,7 +62,8 @@ async def _acquire(lock: socket.socket, wait_seconds: float) -> bool:
                 return False
             raise AnotherNode(
                 f"another daemon, process {holder[0]}, programs IPVS in this network namespace:"
-                " stop it, or run this one in a namespace of its own. A program's node counts as a daemon"
+                " stop it, or run this one in a namespace of its own. A program's node counts as a daemon."
+                " To deploy beside a daemon, use pyminuteman.api.client.DaemonClient or AsyncDaemonClient in place of open_node"
             )
         if not logged:
             logged = True

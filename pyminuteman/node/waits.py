@@ -1,63 +1,95 @@
-"""The two waits of a deploy: until a backend is ready, and until a drain has finished."""
+"""What a deploy waits for. A program's node asks here, and so does the API for the clients and the command line."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import replace
 from http import HTTPStatus
-from math import inf
 from typing import Final
 
 import trio
 
-from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.strings import abbreviate
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.targets import BadTarget, find_backend
+from pyminuteman.api.targets import BadTarget, find_backend, find_target
+from pyminuteman.api.vip_views import is_checked
+from pyminuteman.api.waiting import POLL_SECONDS, NotDrained, check_timeout
+from pyminuteman.controller.backends.roles import of_other_vips
+from pyminuteman.controller.claims.sources import SourceRunner
+from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
+from pyminuteman.controller.node_api import NodeWaits
 from pyminuteman.controller.operators.overrides import OverrideTarget
+from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.controller.status.snapshot import Observation
-from pyminuteman.health.attempts import attempt
-from pyminuteman.health.results import Result
 from pyminuteman.membership import MemberStatus
-from pyminuteman.node.errors import NotDrained, NotReady
+from pyminuteman.node.fresh_checks import check_again, check_here
+from pyminuteman.node.shortfall import shortfall
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import BackendTarget, Reason, Resolution
 
-Observe = Callable[[], Awaitable[Observation]]
-
-_POLL_SECONDS: Final = 0.2
+_READ_POLL_SECONDS: Final = 0.002
+_CHECKS_AT_ONCE: Final = 16
 _NAMES_MAX: Final = 10
 _STANDING_BY: Final = frozenset({Reason.BACKUP, Reason.FAR})
 """Such a backend takes connections as soon as it is needed."""
 _UNDECIDED: Final = "it has not passed its health check yet"
+_STARTING: Final = "this node is still starting"
+"""It knows neither the VIPs nor the drains yet, which must not look as if they had gone."""
 
 
-async def until_ready(runner: NodeRunner, observe: Observe, backend: str, vip: str, seconds: float) -> None:
-    """See :meth:`pyminuteman.node.Node.wait_ready`."""
-    obstacle = "its health check has not answered yet"
-    with _deadline(seconds):
-        while obstacle := await _why_not_ready(runner, await observe(), backend, vip):  # noqa: ASYNC110 - it has many causes
-            await trio.sleep(_POLL_SECONDS)
-        return
-    raise NotReady(f"{backend} is not ready after {seconds:g} s: {obstacle}")
+class Waits(NodeWaits):
+    """The waits of one node. For use in its trio loop."""
+
+    def __init__(self, runner: NodeRunner, status: StatusReader, commands: Commands) -> None:
+        self._runner, self._observe, self._commands = runner, status.observe, commands
+
+    async def applied(self, sources: Collection[str] = ()) -> None:
+        # Sources do not signal failures.
+        while not all(self._is_read(runner) for runner in self._runner.runners if runner.name in sources):  # noqa: ASYNC110
+            await trio.sleep(_READ_POLL_SECONDS)
+        await self._runner.wait_applied()
+
+    def _is_read(self, runner: SourceRunner) -> bool:
+        if runner.name in self._commands.pushed:
+            return runner.last == self._commands.pushed[runner.name]
+        return runner.last is not None or bool(runner.source.status.failures)
+
+    async def problems(self, sources: Collection[str]) -> list[tuple[str, str]]:
+        reconciler = self._runner.reconcilers[""]
+        is_doubtful = bool(reconciler.status.error) or not self._runner.store.is_complete
+        statistics = await reconciler.statistics(fresh=True) if is_doubtful else {}
+        observation = replace(await self._observe(), statistics=statistics)
+        set_up = self._runner.parts.host_status()
+        found = shortfall(observation, sources, reconciler.options.services, set_up, is_read=is_doubtful)
+        return [(problem.kind, problem.text) for problem in found]
+
+    async def why_not_ready(self, backend: str, vip: str) -> str:
+        return await _why_not_ready(self._runner, await self._observe(), backend, vip)
+
+    async def why_not_drained(self, node: str, backend: str, vip: str) -> str:
+        if not self._runner.ready.is_set():
+            return _STARTING
+        observation = await self._observe()
+        return _why_not_drained(observation, find_target(node, backend, vip, observation), node or backend)
+
+    async def why_not_checked(self, node: str, backend: str, vip: str) -> str:
+        if not self._runner.ready.is_set():
+            return _STARTING
+        observation = await self._observe()
+        return await _why_not_checked(self._runner, observation, find_target(node, backend, vip, observation))
 
 
-async def until_drained(observe: Observe, target: OverrideTarget, name: str, seconds: float) -> None:
-    """See :meth:`pyminuteman.node.Node.wait_drained`. It reads the same reports as ``minuteman drain --wait``."""
-    obstacle = "no node has reported"
-    with _deadline(seconds):
-        while obstacle := _why_not_drained(await observe(), target, name):  # noqa: ASYNC110 - it has many causes
-            await trio.sleep(_POLL_SECONDS)
-        return
-    raise NotDrained(f"the drain of {name} has not finished after {seconds:g} s: {obstacle}. It stays drained")
-
-
-def _deadline(seconds: float) -> trio.CancelScope:
-    check_kind("timeout_seconds", seconds, int | float, "a number of seconds")
-    if not 0 < seconds < inf:
-        raise ValueError(f"timeout_seconds: expected a finite number above 0, not {seconds!r}")
-    return trio.move_on_after(seconds)
+async def until(why_not: Callable[[], Awaitable[str]], seconds: float) -> str | None:
+    """Look until nothing is in the way, and return None. If the time runs out, return the last obstacle."""
+    check_timeout(seconds)
+    obstacle = ""
+    with trio.move_on_after(seconds):
+        while obstacle := await why_not():  # noqa: ASYNC110 - it has many causes
+            await trio.sleep(POLL_SECONDS)
+        return None
+    return obstacle
 
 
 def _places(observation: Observation, target: BackendTarget) -> list[tuple[Resolution, Backend]]:
@@ -117,8 +149,7 @@ async def _of_new_check(runner: NodeRunner, observation: Observation, vip: VIPKe
     target = runner.check_of(vip, backend)
     if target is None:
         return _of_other_node(observation, vip, backend.key)
-    last = await attempt(runner.monitor.substitute(target.check), target.policy.timeout_seconds)
-    return "" if last.result is Result.PASSED else f"{Reason.UNHEALTHY} ({last.reason})"
+    return await check_here(runner, target)
 
 
 def _of_other_node(observation: Observation, vip: VIPKey, backend: BackendKey) -> str:
@@ -141,6 +172,50 @@ async def _of_kernel(runner: NodeRunner, resolution: Resolution, backend: Backen
     if any(row.weight for row in rows if BackendKey(row.address, row.port) in {backend.key, backend.local}):
         return ""
     return f"this host's kernel does not use it ({reconciler.status.error or 'see the status'})"
+
+
+async def _why_not_checked(runner: NodeRunner, observation: Observation, target: OverrideTarget) -> str:
+    """A backend that has gone or has no check is not waited for, because it will never pass one."""
+    if isinstance(target, NodeId) and not _is_alive(observation, target):
+        return "the node is away"
+    places = _places_on(observation, target) if isinstance(target, NodeId) else _places(observation, target)
+    table = runner.parts.builder.table
+    other_roles = of_other_vips(observation.verdicts, table)
+    turns, obstacles = trio.CapacityLimiter(_CHECKS_AT_ONCE), list[str]()
+
+    async def check(vip: VIPKey, backend: Backend) -> None:
+        async with turns:
+            obstacle = _of_past_checks(observation, vip, backend.key) or await check_again(runner, vip, backend)
+        if obstacle:
+            obstacles.append(f"{backend.key} behind {vip}: {obstacle}")
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for resolution, backend in places:
+            vip = resolution.vip.key
+            if (vip, backend.key) in other_roles:
+                continue  # a replica never passes the primary's check, and that check keeps it out
+            if is_checked(observation, vip, backend, table.claims_on(vip)):
+                nursery.start_soon(check, vip, backend)
+    return obstacles[0] if obstacles else ""
+
+
+def _is_alive(observation: Observation, node: NodeId) -> bool:
+    if node == observation.me.id:
+        return True
+    member = observation.members.get(node)
+    return member is not None and member.status is MemberStatus.ALIVE
+
+
+def _places_on(observation: Observation, node: NodeId) -> list[tuple[Resolution, Backend]]:
+    """The backends on a node's host, behind each of their VIPs."""
+    addresses = {address for address, record in observation.nodes_by_address().items() if record.id == node}
+    return [
+        (resolution, backend)
+        for resolution in observation.desired.resolutions.values()
+        for backend in resolution.vip.backends
+        if (backend.agent or backend.address) in addresses
+    ]
 
 
 def _why_not_drained(observation: Observation, target: OverrideTarget, name: str) -> str:

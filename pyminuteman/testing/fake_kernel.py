@@ -24,6 +24,7 @@ from pyminuteman.ipvs.scope import Scope
 from pyminuteman.ipvs.service import Service, ServiceKey
 from pyminuteman.ipvs.snapshot import Features, Snapshot, missing
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates, ServiceStatistics
+from pyminuteman.vips.model import Backend
 
 SCHEDULERS: Final = frozenset(["rr", "wrr", "lc", "wlc", "lblc", "lblcr", "dh", "sh", "sed", "nq", "fo", "ovf", "mh", "twos"])
 """The schedulers of Linux 6.1."""
@@ -102,11 +103,11 @@ class FakeKernel:
 
     # Fault injection and test set-up
 
-    def set_healthy(self, backend: str, healthy: bool) -> None:
+    def set_healthy(self, backend: str | Backend, healthy: bool) -> None:
         """Let all further checks of a backend, such as ``10.0.0.5:8080``, pass or fail on the node that has this kernel."""
-        check_kind("backend", backend, str, 'an address and a port, such as "10.0.0.5:8080"')
+        check_kind("backend", backend, str | Backend, 'a Backend, or an address and a port, such as "10.0.0.5:8080"')
         check_kind("healthy", healthy, bool, "True or False")
-        address, port = parse_endpoint(backend)
+        address, port = parse_endpoint(str(backend.key) if isinstance(backend, Backend) else backend)
         if not port:
             raise ValueError(f"{backend!r} has no port; write it as 10.0.0.5:8080 or [fd00::5]:8080")
         self.health[address, port] = healthy

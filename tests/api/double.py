@@ -193,6 +193,24 @@ class Double:
     left: tuple[frozenset[NodeId], ...] = ()
     """Who has connections to what is drained next, and of whom it is not known."""
 
+    obstacle: str = ""
+    """What is in the way of every wait."""
+
+    @property
+    def waits(self) -> Double:
+        return self
+
+    async def applied(self, _sources: Any = ()) -> None:
+        pass
+
+    async def problems(self, _sources: Any) -> list[tuple[str, str]]:
+        return [("refused", self.obstacle)] if self.obstacle else []
+
+    async def why_not_ready(self, *_target: str) -> str:
+        return self.obstacle
+
+    why_not_drained = why_not_checked = why_not_ready
+
     async def observe(self, *, statistics: bool = False) -> Observation:
         self.looks += 1
         await trio.lowlevel.checkpoint()
@@ -242,6 +260,9 @@ class Double:
         if namespace:
             raise NoSuchThing(f"there is no namespace {namespace!r}")
         raise NotNow("nothing is held back")
+
+    async def save_push(self, _source: str, _state: SourceState) -> None:
+        pass
 
     def push(self, source: str, state: SourceState) -> bool:
         self.done.append(("push", source, state))

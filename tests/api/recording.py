@@ -52,6 +52,7 @@ ROUTES: Final[dict[str, object]] = {
     "POST /v1/undrain": _BACKEND,
     "POST /v1/weight": {**_BACKEND, "weight": 3},
     "GET /v1/drains": None,  # after what was drained above
+    "POST /v1/wait": {"until": "drained", "node": "two"},
     "POST /v1/forget": {"node": "two"},
     "POST /v1/confirm": {"id": "0" * 16},
     "POST /v1/reload": None,

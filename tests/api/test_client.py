@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -68,6 +69,8 @@ def test_client_reopens_a_closed_connection(tmp_path: Path) -> None:
             client.get("/v1/status")
             until(lambda: not running.api.metrics()["connections_open"])
             assert client.get("/v1/status")["version"] == 1
+            until(lambda: not running.api.metrics()["connections_open"])
+            client.drain(node="two")
     finally:
         running.end()
 
@@ -103,14 +106,28 @@ def test_client_rejects_malformed_responses(tmp_path: Path, answer: bytes, error
 
 
 def test_a_change_is_not_made_twice(tmp_path: Path) -> None:
-    thread = answering(tmp_path / "s", OK % (2, b"{}") + b"", b"")
-    with DaemonClient(tmp_path / "s", timeout_seconds=PATIENCE_SECONDS) as client:
-        client.get("/v1/status")
-        with pytest.raises(DaemonUnreachable, match="the change may have been made"):
-            client.post("/v1/reload")
-        with pytest.raises(DaemonUnreachable, match="retry, and check its log"):
+    """The daemon takes the change on a connection that was in use, and closes it without an answer."""
+    requests: list[bytes] = []
+
+    def serve() -> None:
+        with listener.accept()[0] as connection:
+            requests.append(connection.recv(65536))
+            connection.sendall(OK % (2, b"{}"))
+            requests.append(connection.recv(65536))
+        with listener.accept()[0] as connection:
+            requests.append(connection.recv(65536))
+
+    with socket.create_server(str(tmp_path / "s"), family=socket.AF_UNIX) as listener:
+        thread = threading.Thread(target=serve, daemon=True)
+        thread.start()
+        with DaemonClient(tmp_path / "s", timeout_seconds=PATIENCE_SECONDS) as client:
             client.get("/v1/status")
-    thread.join(PATIENCE_SECONDS)
+            with pytest.raises(DaemonUnreachable, match="the change may have been made"):
+                client.post("/v1/reload")
+            with pytest.raises(DaemonUnreachable, match="retry, and check its log"):
+                client.get("/v1/status")
+        thread.join(PATIENCE_SECONDS)
+    assert [request.split()[0] for request in requests] == [b"GET", b"POST", b"GET"]
 
 
 def test_permission_denied_differs_from_unreachable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -84,6 +84,44 @@ def test_drain_runs_the_command_and_then_undrains(drain: Any, cli: Console, runn
     assert [one[:2] for one in running.double.done] == [("drain", (None, TWO)), ("undrain", (None, TWO))]
 
 
+@pytest.mark.parametrize("target", [("backend", BACKEND), ("node", "two", "--yes")])
+def test_the_drain_is_undone_only_after_the_check(drain: Any, cli: Console, running: Running, target: tuple[str, ...]) -> None:
+    def recover() -> None:
+        assert [one[0] for one in running.double.done] == ["drain"]
+        running.double.obstacle = ""
+
+    running.double.left, running.double.obstacle = (), "it answers 503"
+    cli.at_sleep = [lambda: None, recover]
+    assert "waiting for its check: it answers 503" in drain(*target, "--wait", "60", "--", "true").stderr
+    assert [one[0] for one in running.double.done] == ["drain", "undrain"]
+
+
+def test_a_backend_that_does_not_pass_in_time_stays_drained(drain: Any, cli: Console, running: Running) -> None:
+    running.double.left, running.double.obstacle = (), "it answers 503"
+    said = drain("backend", BACKEND, "--vip", "11.0.0.1:80", "--wait", "3s", "--", "true", expect=exit_codes.TIME_UP)
+    assert "the time is up: it answers 503. It stays drained\n" in said.stderr
+    assert f"run: minuteman undrain backend {BACKEND} --vip tcp://11.0.0.1:80\n" in said.stderr
+    assert sum(cli.slept) == pytest.approx(3)
+    assert [one[0] for one in running.double.done] == ["drain"]
+
+
+def test_the_wait_for_the_check_outlasts_the_daemon(drain: Any, cli: Console, running: Running) -> None:
+    running.double.left, running.double.obstacle = (), "it answers 503"
+    later: list[Running] = []
+    cli.at_sleep = [running.end, lambda: later.append(Running(running.path))]
+    try:
+        drain("backend", BACKEND, "--wait", "60", "--", "true")
+    finally:
+        later[0].end()
+    assert [one[0] for one in later[0].double.done] == ["undrain"]
+
+
+def test_nothing_is_drained_or_run_if_the_daemon_cannot_wait(drain: Any, running: Running, monkeypatch: Any) -> None:
+    monkeypatch.setattr("pyminuteman.api.routes.document", lambda: {"paths": {"/v1/drain": {}}})
+    assert "older than 0.3.0" in drain("backend", BACKEND, "--wait", "1", "--", "false", expect=exit_codes.FAILED).stderr
+    assert not running.double.done
+
+
 @pytest.mark.parametrize(
     ("command", "text"),
     [

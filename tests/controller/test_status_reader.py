@@ -148,6 +148,7 @@ async def test_a_node_is_served(tmp_path: Path) -> None:
             events=node.events,
             observe=StatusReader(runner=node, cluster="test", engine="gossip", zone="z").observe,
             commands=commands,
+            waits=double.waits,
             plain_config=lambda: {"a": 1},
             pushed_sources=commands.pushed_sources,
             reload=double.reload,

@@ -18,7 +18,7 @@ from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.backends import names_of, normalize_vip, state_word
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.drain.list import list_command
-from pyminuteman.cli.drain.waiting import run_and_undrain, wait_until_unused
+from pyminuteman.cli.drain.waiting import require_waits, run_and_undrain, wait_until_unused
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.floating import ask_floating, effects_of_drain, effects_of_undrain
 from pyminuteman.cli.groups import TargetGroup
@@ -71,6 +71,7 @@ _wait = click.option(
 )
 _backend_argument = click.argument("backend", metavar="ADDRESS:PORT", callback=_backend, shell_complete=completion.backend)
 _node = click.argument("node", metavar="NAME|ID", shell_complete=completion.node)
+_command = click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
 
 
 def _common(verb: Verb) -> Callable[..., int]:
@@ -99,6 +100,7 @@ def undrain_command() -> None:
 
 @drain_command.command("node", epilog=examples("minuteman drain node web2 --reason 'new kernel' --wait 5m"))
 @_node
+@_command
 @_wait
 @_common
 def drain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
@@ -106,6 +108,9 @@ def drain_node_command(application: Application, *, node: str, reason: str, **ex
 
     Floating addresses that the node holds move to another node, if one can take them. That cuts the open connections of outside
     clients, although a drain cuts no others. --wait also waits until the node holds no floating address.
+
+    With --wait and a COMMAND, it then runs COMMAND, and undoes the drain when all backends of the node have passed their health
+    checks again.
     """
     body = {"node": node, "reason": reason}
     return _submit(application, lambda client: _node_change(client, "/v1/drain", body), removes_traffic=True, **extra)
@@ -122,17 +127,17 @@ def undrain_node_command(application: Application, *, node: str, reason: str, **
 
 @drain_command.command("backend", epilog=examples("minuteman drain backend 10.0.0.5:32774 --wait 60s -- docker stop web"))
 @_backend_argument
-@click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
+@_command
 @_vip
 @_wait
 @_common
 def drain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
     """Drain one backend. The command asks first if it is the last backend of a VIP.
 
-    With --wait and a COMMAND, it waits until no node has connections to the backend, runs COMMAND, and then undoes the drain.
+    With --wait and a COMMAND, it waits until no node has connections to the backend, and runs COMMAND. It undoes the drain when
+    the backend has passed its health check again, or has left its VIPs. That may take as long as --wait once more. Otherwise
+    the backend stays drained, and the exit code is 5.
     """
-    if extra["command"] and extra["wait"] is None:
-        raise click.UsageError("a COMMAND requires --wait")
     body = {"backend": backend, "vip": vip, "reason": reason}
     return _submit(
         application, lambda client: _backend_change(client, "/v1/drain", body, "drain"), removes_traffic=True, **extra
@@ -251,7 +256,11 @@ def _submit(
     wait: float | None = None,
     command: Sequence[str] = (),
 ) -> int:
+    if command and wait is None:
+        raise click.UsageError("a COMMAND requires --wait")
     with DaemonClient(path) as client:
+        if command:
+            require_waits(client)
         change = find(client)
         lines = _lines(change) if removes_traffic else []
         to_confirm = lines if "node" in change.body else [line for line in lines if line.endswith(_LAST)]
@@ -266,7 +275,9 @@ def _submit(
         if dry_run or wait is None:
             return exit_codes.OK
         code = wait_until_unused(application, client, change.body, wait, holder=change.holder)
-        return run_and_undrain(application, client, change.body, command) if command and code == exit_codes.OK else code
+        if code != exit_codes.OK or not command:
+            return code
+        return run_and_undrain(application, client, change.body, command, wait)
 
 
 def _show(change: _Change, lines: Sequence[str], *, as_json: bool, dry_run: bool) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.api.client import DaemonClient
+from pyminuteman.api.client_errors import DaemonError, may_pass, too_old
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.daemon_api import ask
@@ -16,8 +18,6 @@ from pyminuteman.cli.floating import ask_floating
 from pyminuteman.cli.terminal import clean, err, status_line
 
 _POLL_SECONDS: Final = 0.5
-_PROPAGATION_SECONDS: Final = 1.0
-"""Pause between the command and the undrain, for all nodes to learn the backend's new state."""
 _MAX_NAMES: Final = 10
 
 
@@ -74,15 +74,59 @@ def wait_until_unused(
     return exit_codes.OK
 
 
-def run_and_undrain(application: Application, client: DaemonClient, drain: Mapping[str, Any], command: Sequence[str]) -> int:
-    """Run a command, such as one that stops the backend, and undrain if it succeeds. Return the exit code."""
+def require_waits(client: DaemonClient) -> None:
+    """Refuse before anything is drained if the daemon could not say when to undrain."""
+    if "/v1/wait" not in client.get("/v1/openapi.json")["paths"]:
+        raise too_old()
+
+
+def run_and_undrain(
+    application: Application, client: DaemonClient, drain: Mapping[str, Any], command: Sequence[str], seconds: float
+) -> int:
+    """Run a command that restarts the target, and undrain once that has passed its check again. Return the exit code."""
     try:
         code = subprocess.run(command, check=False).returncode  # noqa: S603 - it is the user's own
     except OSError as error:
         raise Stopped(f"{command[0]}: {error.strerror or error}; it stays drained") from None
     if code:
         raise Stopped(f"{command[0]} ended with {code}; it stays drained")
-    application.sleep(_PROPAGATION_SECONDS)
+    target = {name: drain[name] for name in ("node", "backend", "vip") if drain.get(name)}
+    if obstacle := _wait_until_checked(application, client, target, seconds):
+        err(f"the time is up: {clean(obstacle)}. It stays drained")
+        err(f"when it works again, run: {clean(_undrain_command(target))}")
+        return exit_codes.TIME_UP
     client.post("/v1/undrain", dict(drain))
     err("done, and no longer drained")
     return exit_codes.OK
+
+
+def _wait_until_checked(application: Application, client: DaemonClient, target: Mapping[str, str], seconds: float) -> str:
+    """Return what is still in the way when the time is up, or an empty text."""
+    end, before = application.clock() + seconds, ""
+    with status_line() as update:
+        while obstacle := _why_not_checked(client, target):
+            remaining = end - application.clock()
+            if remaining <= 0:
+                break
+            update(f"waiting for its check: {clean(obstacle)}", obstacle != before)
+            before = obstacle
+            application.sleep(min(_POLL_SECONDS, remaining))
+    return obstacle
+
+
+def _why_not_checked(client: DaemonClient, target: Mapping[str, str]) -> str:
+    try:
+        answer = client.post("/v1/wait", {"until": "checked", **target})
+    except DaemonError as error:
+        if may_pass(error):  # the command may have restarted the daemon too
+            return str(error)
+        raise Stopped(f"{error}; it stays drained until you run: {_undrain_command(target)}") from None
+    if answer["over"]:
+        return ""
+    return str(answer["obstacle"] or "its health check has not answered yet")
+
+
+def _undrain_command(target: Mapping[str, str]) -> str:
+    kind = "node" if "node" in target else "backend"
+    vip = ["--vip", target["vip"]] if "vip" in target else []
+    return shlex.join(["minuteman", "undrain", kind, target[kind], *vip])

@@ -1,0 +1,146 @@
+"""The node's verbs for a deploy, as requests to a daemon. Each yields its steps, and either client carries them out.
+
+The daemon decides whether a wait is over, with the code that a program's node uses. The clients only repeat the question.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+from urllib.parse import quote
+
+from pyminuteman.api import schema
+from pyminuteman.api.client_errors import DaemonError, DaemonRefused, may_pass, refused, too_old
+from pyminuteman.api.waiting import (
+    POLL_SECONDS,
+    NotBalanced,
+    NotDrained,
+    backend_text,
+    check_timeout,
+    not_drained,
+    not_in_kernel,
+    not_ready,
+)
+from pyminuteman.vips.model import VIP, Backend
+
+
+class Call(NamedTuple):
+    """A request. The client sends back its answer as that type, or throws in the ``DaemonError``."""
+
+    method: str
+    route: str
+    answer: type[Any]
+    body: dict[str, Any] | None = None
+
+
+class Pause(NamedTuple):
+    """A time to sleep."""
+
+    seconds: float
+
+
+T = TypeVar("T")
+Steps: TypeAlias = Generator[Call | Pause, Any, T]
+Clock = Callable[[], float]
+
+
+def target(node: str, backend: str | Backend, vip: str | None) -> dict[str, str]:
+    """The arguments that are set; the daemon validates the combination."""
+    named = {"node": str(node or ""), "backend": backend_text(backend or ""), "vip": str(vip or "")}
+    return {key: value for key, value in named.items() if value}
+
+
+def vips() -> Steps[list[schema.VIP]]:
+    """List all VIPs."""
+    answer: schema.Backends = yield Call("GET", "/v1/backends", schema.Backends)
+    return answer.vips
+
+
+def mark(route: str, named: dict[str, str], reason: str) -> Steps[None]:
+    """Drain or undrain."""
+    yield Call("POST", route, schema.Done, named | {"reason": reason})
+
+
+def push(wanted: Iterable[VIP], source: str) -> Steps[str]:
+    """Replace the VIPs of a source, or of the only push source. Return its name."""
+    from pyminuteman.sources.document import plain_document  # noqa: PLC0415 - the other verbs start faster without these
+    from pyminuteman.sources.push import state_of  # noqa: PLC0415
+
+    document = plain_document(state_of(wanted, "set_vips"))
+    status: schema.Status = yield Call("GET", "/v1/status", schema.Status)
+    if status.software.startswith(("pyminuteman 0.1.", "pyminuteman 0.2.")):  # it would take the VIPs, and then fail the wait
+        raise too_old()
+    source = source or _only_push_source(status)
+    yield Call("PUT", f"/v1/sources/{quote(source, safe='')}", schema.Pushed, document)
+    return source
+
+
+def wait_balanced(source: str, seconds: float, now: Clock) -> Steps[schema.HeldBack | None]:
+    """Wait until the VIPs of a source work on the daemon's host."""
+    last = yield from _wait({"until": "balanced", "source": source}, seconds, now)
+    problems = last.problems if last.over else [*last.problems, not_in_kernel(seconds)]
+    if problems:
+        raise NotBalanced(problems)
+    return last.held_back
+
+
+def wait_ready(backend: str | Backend, vip: str | None, seconds: float, now: Clock) -> Steps[None]:
+    """Wait until a backend is ready."""
+    last = yield from _wait({"until": "ready", **target("", backend, vip)}, seconds, now)
+    if not last.over:
+        raise not_ready(backend_text(backend), seconds, last.obstacle)
+
+
+def wait_drained(named: dict[str, str], seconds: float, now: Clock) -> Steps[None]:
+    """Wait until a drain has finished."""
+    last = yield from _wait({"until": "drained", **named}, seconds, now)
+    if not last.over:
+        raise not_drained(named.get("node") or named["backend"], seconds, last.obstacle)
+
+
+def _only_push_source(status: schema.Status) -> str:
+    names = [source.name for source in status.sources if source.place.startswith("push:")]
+    if not names:
+        hint = 'add a [[source]] with name = "deploy" and place = "push:" to its configuration, and run \'minuteman reload\''
+        raise refused(404, "no_such_source", "the daemon has no push source", hint)
+    if len(names) > 1:
+        hint = f"choose one when you make the client, as in source={names[0]!r}"
+        raise refused(409, "ambiguous", f"the daemon has several push sources: {', '.join(names)}", hint)
+    return names[0]
+
+
+def _wait(question: dict[str, str], seconds: float, now: Clock) -> Steps[schema.Waited]:
+    """Ask until the wait is over or the time is up, and return the last answer that says something."""
+    check_timeout(seconds)
+    end, left = now() + seconds, seconds
+    last = schema.Waited(over=False)
+    while True:
+        failure = None
+        try:
+            answer: schema.Waited = yield Call("POST", "/v1/wait", schema.Waited, {**question, "timeout_seconds": left})
+        except DaemonError as error:
+            _raise_if_final(error)
+            failure = error
+        else:
+            if answer.over:
+                return answer
+            if answer.obstacle or answer.problems:
+                last = answer
+        yield Pause(max(0.0, min(POLL_SECONDS, end - now())))
+        left = end - now()
+        if left > 0:
+            continue
+        if failure is not None:
+            raise failure  # nothing is known, so a program must not take the backend for broken, or stop it
+        return last
+
+
+def _raise_if_final(error: DaemonError) -> None:
+    if may_pass(error):
+        return
+    code = error.code if isinstance(error, DaemonRefused) else ""
+    if code == "not_found":
+        raise too_old() from None
+    if code == "not_drained":
+        raise NotDrained(str(error)) from None
+    raise error
