@@ -34,7 +34,7 @@ LONG = {
     "other compilers, sanitizers and fuzzers": ("csrc/test_compile", "csrc/test_sanitizers", "membership/test_fuzz_wire"),
     "long simulations": (
         "simulation/test_balancing", "simulation/test_cold_start", "simulation/test_many_deaths", "simulation/test_scenarios",
-        "simulation/test_stores", "simulation/test_thousand",
+        "simulation/test_definitions", "simulation/test_stores", "simulation/test_thousand",
     ),
     "failure detection in real time": ("membership/test_frozen_interpreter", "membership/test_pulse", "netns/"),
     "the tools that test and measure": ("benchmarks/", "soak/", "testing/"),

@@ -8,7 +8,7 @@ Missing information changes nothing (:mod:`pyminuteman._util.verdict`):
 2. Unclaimed services found in the kernel at startup stay while an unreadable source may want them. Until the store has been
    read once, services found at startup are not changed at all.
 3. What was out in the kernel at startup stays out until it answers. So does a host that no known member has, if it was out.
-4. The claims of a dead node stay while their backends answer (:mod:`pyminuteman.controller.claims.orphans`).
+4. The claims of a dead node stay (:mod:`pyminuteman.controller.claims.orphans`).
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import ClusterNews, KernelTable, Results, Steering
 from pyminuteman.controller.backends.verdicts import Nodes
+from pyminuteman.controller.claims import edits
 from pyminuteman.controller.claims.delegation import Delegation
+from pyminuteman.controller.claims.entries import WRITTEN
 from pyminuteman.controller.claims.orphans import REVIEW_SECONDS, Orphans
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
 from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
@@ -89,6 +91,8 @@ class Controller:
         self._all_members = members
         self._reader = ClaimReader(store, builder.claims, self._losing)
         self._claim_cache = ClaimCache()
+        self._edits: dict[str, edits.Edits] = {}
+        self.kept_by_edits: list[edits.Kept] = []
         self._known: tuple[dict[NodeId, Member], frozenset[NodeId], frozenset[NodeId]] | None = None
         self._hosts: dict[str, HostNews] = {}
         self._agents: dict[NodeId, tuple[str, ...]] = {}
@@ -134,7 +138,8 @@ class Controller:
     def again_at(self) -> float:
         """When to :meth:`look` again without any news."""
         is_timed = self.orphans.kept or self._dismissed or self._withdrawing
-        return min(self.steering.again_at, self.delegation.again_at, self._looked_at + REVIEW_SECONDS if is_timed else inf)
+        review_at = self._looked_at + REVIEW_SECONDS if is_timed else inf
+        return min(self.steering.again_at, self.delegation.again_at, self.orphans.absences.again_at, review_at)
 
     # Publishing
 
@@ -149,6 +154,7 @@ class Controller:
         hosts = self._previous_hosts | {
             address for member in self.members().values() for address in addresses_of(member.record)
         }
+        self._edits = {one.name: self._edits.get(one.name) or self._last_edits(one.name) for one in sources if one.is_file}
         claims = yield from own_claims(
             sources,
             self._builder.claims,
@@ -158,12 +164,19 @@ class Controller:
             inherited=self._inherited,
             judge=self._builder,
             memory=self._claim_cache,
+            edits=self._edits,
         )
+        self.kept_by_edits = [kept for source in self._edits.values() for kept in source.kept]
         digests = self.delegation.follow({name: reading.digest for name, reading in claims.readings.items()}, self._live)
         for name, reading in claims.readings.items():
             (claims.local if name in self.delegation.sources else claims.published).add_all(reading.entries)
         claims.published.entries.update(digests)
         return claims
+
+    def _last_edits(self, source: str) -> edits.Edits:
+        me = self._store.me
+        marks = (entry.value for entry in self._store.entries(edits.PREFIX) if entry.owner == me)
+        return edits.Edits(source, self._builder.claims.claims_by(me, source), marks)
 
     def set_local(self, entries: Mapping[str, bytes], published: Collection[str]) -> bool:
         return self._reader.set_local(entries, published)
@@ -199,7 +212,7 @@ class Controller:
         self.steering.verdicts.update(changes)
         if changes.everything or any(key.name.startswith(removals.CONFIRMED) for key in changes.shared):
             self._confirmations = removals.read_confirmations(self._store.shared(removals.CONFIRMED), self._store.me)
-        self.orphans.update(changes)
+        self.orphans.absences.update(changes)
         yield from self._reader.update(changes)
         if not changes.everything and not any(key.name.startswith((DRAIN, WEIGHT)) for key in changes.shared):
             return None
@@ -208,10 +221,8 @@ class Controller:
         return before
 
     def _losing(self, owner: NodeId) -> None:
-        if (member := self.members().get(owner)) is not None:
-            self.orphans.adopt(member)
-            if owner not in self._withdrawing:
-                self._withdrawing[owner] = None, self._builder.claims.claims_by(owner)
+        if owner not in self._withdrawing and owner in self.members():
+            self._withdrawing[owner] = None, self._builder.claims.claims_by(owner)
 
     # The desired state
 
@@ -262,7 +273,7 @@ class Controller:
         """Which removals are meant. Ask directly after :meth:`look`."""
         return Intentions(
             authors=self._builder.authors,
-            written=self._store.get_all(removals.WRITTEN),
+            written=self._store.get_all(WRITTEN),
             refused=self._builder.refused_services(),
             confirmations=self._confirmations if self._store.is_complete else None,
         )
@@ -279,13 +290,15 @@ class Controller:
             self._live = {node: self._agents[node] for node, member in members.items() if member.status is MemberStatus.ALIVE}
             self._table.set_near(hosts_with_tags(members, self.tags))
         self.delegation.review(self._live, now)
-        ignored = self.forgotten - members.keys() - {me}
-        ended = [claim for (node, _), claim in self.orphans.kept.items() if node in ignored]
+        ended = self.orphans.absences.follow(members, now)
+        void = self.forgotten - members.keys() - {me}
+        ignored = void | self.orphans.absences.outdated(members)
         if ignored != self._reader.ignored:
             ended += chain.from_iterable(map(self._builder.claims.claims_by, ignored))
             self._reader.ignored = ignored
             yield from self._reader.update(Changes(everything=True))
-        ended += self.orphans.review(members, ignored, partial(self.states.answers, now=now), now)
+        answers = partial(self.states.answers, now=now)
+        ended += self.orphans.review(members, addresses=self._agents, live=self._live, forgotten=void, answers=answers, now=now)
         self._dismiss([*ended, *self._left_behind(members, now)], now)
         yield from self._builder.judge_changes()
         return members

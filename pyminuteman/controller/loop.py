@@ -29,9 +29,11 @@ from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.backends.signs_of_life import OpenConnections
 from pyminuteman.controller.backends.steering import CheckKey, KernelTable
+from pyminuteman.controller.claims import absences
 from pyminuteman.controller.claims.delegation import PREFIX as READINGS
-from pyminuteman.controller.claims.entries import PREFIXES
-from pyminuteman.controller.claims.orphans import PREFIX as ORPHANS
+from pyminuteman.controller.claims.edits import PREFIX as EDITS
+from pyminuteman.controller.claims.entries import PREFIXES, WRITTEN
+from pyminuteman.controller.claims.mistakes import log_kept
 from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.controller import Controller
@@ -52,7 +54,8 @@ from pyminuteman.controller.wakeups import Wakeups
 from pyminuteman.health.monitor import Monitor
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.kv.errors import StoreError
-from pyminuteman.kv.store import Changes, Store
+from pyminuteman.kv.lapses import LapsingStore
+from pyminuteman.kv.store import Changes
 from pyminuteman.membership import EpochTaken, Membership, MemberUp, MemberUpdated
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey
@@ -60,10 +63,11 @@ from pyminuteman.vips.model import BackendKey
 _PUBLISHED: Final = (
     *PREFIXES,
     *verdicts.PREFIXES,
-    ORPHANS,
+    *absences.PREFIXES,
     READINGS,
+    EDITS,
     drain_reports.PREFIX,
-    removals.WRITTEN,
+    WRITTEN,
     removals.HELD_BACK,
     FLOATING,
 )
@@ -78,7 +82,7 @@ class NodeParts:
     """A node's components. The caller opens and closes them."""
 
     membership: Membership
-    store: Store
+    store: LapsingStore
     builder: DesiredStateBuilder
     monitor: Monitor[CheckKey]
     reconcilers: dict[str, Reconciler]
@@ -289,13 +293,15 @@ class NodeRunner:
             self.parts.own_ports.want([runner.state for runner in self.runners])
         sources = self._sources
         snapshots = sources.snapshots()
+        kept = self.controller.kept_by_edits
         claims = await in_slices(self.controller.own_claims(snapshots))
+        log_kept(kept, self.controller.kept_by_edits)
         delegated = self.controller.delegation.sources
         listed = [
             ListedVIPs(name, sources.health_of(name), vips, name not in delegated) for name, vips in claims.accepted.items()
         ]
         await in_slices(self._steering.follow(listed, sources.policy))
-        written = removals.written_entry(snapshots, self.store.get(self.store.me, removals.WRITTEN) or b"")
+        written = removals.written_entry(snapshots, self.store.get(self.store.me, WRITTEN) or b"")
         if self.controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
         others = written | self._held_entry | self._drain_reports | self.controller.orphans.entries

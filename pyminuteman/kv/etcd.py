@@ -39,6 +39,7 @@ from pyminuteman.kv.errors import RemoteStoreError, StoreClosed, StoreUnavailabl
 from pyminuteman.kv.etcd_index import StoreIndex, StoreKeys
 from pyminuteman.kv.etcd_session import EtcdSession
 from pyminuteman.kv.etcd_values import changed, decode_value, encode_value
+from pyminuteman.kv.lapses import Lapse, Lapses, Version
 from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_key, check_operation
 from pyminuteman.kv.store import Changes, Entry, StoreLimits, check_own_changes
 from pyminuteman.kv.watches import Watches
@@ -67,6 +68,8 @@ class EtcdStore:
             idle_seconds=idle_seconds,
         )
         self._index = StoreIndex(self._keys)
+        self._indexed_revision = 0
+        self._lapses = Lapses(self._version_of)
         self._watches = Watches(limits.watch_keys_max)
         self._session = EtcdSession(
             client,
@@ -92,6 +95,14 @@ class EtcdStore:
     @property
     def limits(self) -> StoreLimits:
         return self._limits
+
+    @property
+    def lapses(self) -> Lapses:
+        """For the node's own use."""
+        return self._lapses
+
+    def _version_of(self, owner: NodeId) -> Version | None:
+        return (0, self._indexed_revision) if self._keys.token(owner) in self._mirror.contents else None
 
     @property
     def problem(self) -> str:
@@ -230,6 +241,10 @@ class EtcdStore:
         self._watches.end()
 
     def _on_change(self, changed: set[bytes]) -> None:
+        # A node that was cut off from etcd loses the entries of an earlier revision than the others do.
+        for owner, entries in self._index.lapsing(changed, self._mirror.contents).items():
+            self._lapses.add(Lapse(owner, (0, self._indexed_revision), entries), trio.current_time())
+        self._indexed_revision = self._mirror.contents.revision
         own, shared = self._index.change(changed, self._mirror.contents)
         self._reading_problem = ""
         self._is_complete = True

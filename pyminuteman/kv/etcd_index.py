@@ -14,7 +14,8 @@ OWNER is a node's id in 32 hexadecimal digits. Unknown keys and invalid values a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from pyminuteman.addresses import NodeId
@@ -34,6 +35,7 @@ class StoreKeys:
         self.prefix: Final = prefix.encode()
         self._own: Final = self.prefix + b"own/"
         self._shared: Final = self.prefix + b"shared/"
+        self.lives: Final = self.prefix + b"lives/"
 
     def of_owner(self, owner: NodeId) -> bytes:
         """The prefix of an owner's entries."""
@@ -43,7 +45,7 @@ class StoreKeys:
         return self.of_owner(owner) + key.encode()
 
     def token(self, owner: NodeId) -> bytes:
-        return b"%slives/%s" % (self.prefix, str(owner).encode())
+        return self.lives + str(owner).encode()
 
     def shared(self, key: SharedKey) -> bytes:
         return b"%s%s/%s" % (self._shared, key.kind.name.lower().encode(), key.name.encode())
@@ -82,6 +84,16 @@ class StoreIndex:
     @property
     def shared_count(self) -> int:
         return len(self._shared)
+
+    def lapsing(self, changes: Collection[bytes], contents: Container[bytes]) -> dict[NodeId, dict[str, bytes]]:
+        """The entries of the owners whose leases end with these changes. Ask before :meth:`change`."""
+        found: dict[NodeId, dict[str, bytes]] = {}
+        for raw in changes:
+            if raw.startswith(self._keys.lives) and raw not in contents:
+                with suppress(ValueError):  # change() counts it
+                    owner = NodeId.parse(raw.removeprefix(self._keys.lives).decode())
+                    found[owner] = {key: values[owner] for key, values in self._own.items() if owner in values}
+        return found
 
     def change(self, changes: Iterable[bytes], contents: Mapping[bytes, KeyValue]) -> tuple[set[str], set[SharedKey]]:
         """Update the changed keys from ``contents``. Return the affected own keys and shared keys."""

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple, Self
 
 import msgpack
 
+from pyminuteman._system.state_files import spare_of
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.crdt import State
 from pyminuteman.kv.entries import Log
@@ -75,7 +76,8 @@ class StoreDatabase:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._connection: sqlite3.Connection | None = None
-        if path.is_dir() or not path.parent.is_dir():
+        has_parent = path.parent.is_dir() or spare_of(path.parent) is not None  # then it is made when the disk allows
+        if path.is_dir() or not has_parent:
             raise StoreDatabaseError(
                 f"{path}: cannot be used as the store's database: it is a directory, or its parent is not one"
             )

@@ -18,6 +18,7 @@ from typing import Final
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.crdt import State
 from pyminuteman.kv.entries import Log, cut
+from pyminuteman.kv.lapses import Lapse, Lapses, Version
 from pyminuteman.kv.messages import LogPart, Message, States
 from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_key, check_operation
 from pyminuteman.kv.owner_liveness import OwnerLiveness, Presence
@@ -73,6 +74,8 @@ class Replica:
             value_max_bytes=limits.shared_value_max_bytes,
             tombstone_seconds=limits.tombstone_seconds,
         )
+        self.lapses = Lapses(self._version_of)
+        self._restored_epochs: dict[NodeId, int] = {}
         self._log = Log(me.node, me.epoch, base=1)
         self._own: dict[str, bytes] = {}
         """The log's values without versions, cached for :meth:`own`."""
@@ -108,6 +111,7 @@ class Replica:
             else:
                 self._liveness.presume(log.owner, now)
                 self.owners.restore(log)
+                self._restored_epochs[log.owner] = log.epoch
         for key, state in states:
             self.shared.restore(key, state)
         return mine
@@ -244,7 +248,21 @@ class Replica:
         others = ((owner, epoch) for owner, epoch in self.owners.shown() if owner != self.me.node)
         for owner in self._liveness.lapsed(others, now):
             self.counters["owners_lapsed"] += 1
+            self.lapses.add(self._last_of(owner), now)
             self.owners.lapse(owner)
+
+    def _last_of(self, owner: NodeId) -> Lapse:
+        log = self.owners.log(owner)
+        assert log is not None, "only a visible log lapses"
+        lapse = Lapse(owner, (log.epoch, log.version), {key: value for key, (_, value) in log.entries.items()})
+        if self._liveness.knows(owner):
+            return lapse
+        witnesses = (node for node, epoch in self._restored_epochs.items() if self._liveness.is_alive(node, epoch))
+        return lapse._replace(witnesses=frozenset(witnesses))
+
+    def _version_of(self, owner: NodeId) -> Version | None:
+        log = self.owners.log(owner)
+        return None if log is None else (log.epoch, log.version)
 
     def _compare_soon(self, now: float) -> None:
         self._compare_at = min(self._compare_at, now + self._rng.uniform(0.5, 1.5) * _COMPARE_SOON_SECONDS)

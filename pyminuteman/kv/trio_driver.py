@@ -30,6 +30,7 @@ from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.codec import decode, encode
 from pyminuteman.kv.errors import RemoteStoreError, StoreClosed, StoreDatabaseError
+from pyminuteman.kv.lapses import Lapses
 from pyminuteman.kv.messages import LogPart
 from pyminuteman.kv.operations import Operation, SharedKey, SharedValue
 from pyminuteman.kv.owner_liveness import Presence
@@ -95,6 +96,11 @@ class GossipStore:
     @property
     def limits(self) -> StoreLimits:
         return self._replica.limits
+
+    @property
+    def lapses(self) -> Lapses:
+        """For the node's own use."""
+        return self._replica.lapses
 
     @property
     def problem(self) -> str:
@@ -226,7 +232,7 @@ class GossipStore:
             self._write_failures += 1
             if not self._disk_problem:
                 _log.warning("%s: will retry", error)
-            self._disk_problem = str(error)
+            self._disk_problem = f"{error}. Free some space on that disk, or make it writable"
             replica.owners.unstored.update((log.owner, None) for log in batch.logs)
             replica.shared.unstored.update(key for key, _ in batch.states)
         else:

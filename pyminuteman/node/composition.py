@@ -15,7 +15,8 @@ from pyminuteman.controller.claims.own import Vouch
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.kv import GossipStore, Store, open_store
+from pyminuteman.kv import GossipStore, open_store
+from pyminuteman.kv.lapses import LapsingStore
 from pyminuteman.kv.replica import ALONE_SECONDS
 from pyminuteman.membership import Keyring, Membership, load_key_file, open_membership
 from pyminuteman.sources.base import Source
@@ -55,7 +56,9 @@ def membership_of(config: Configuration) -> AbstractAsyncContextManager[Membersh
     )
 
 
-def store_of(config: Configuration, membership: Membership, *, is_single: bool = False) -> AbstractAsyncContextManager[Store]:
+def store_of(
+    config: Configuration, membership: Membership, *, is_single: bool = False
+) -> AbstractAsyncContextManager[LapsingStore]:
     """A context manager that opens the store; enter it within the membership's. A single host waits for no neighbour."""
     store = config.store
     if store.engine == "gossip":

@@ -29,7 +29,7 @@ class Claim:
     vouched: frozenset[str] = frozenset()
     """Addresses of tasks and agents that come from the source's own records, not from a label that anybody may write."""
     is_orphan: bool = False
-    """Whether its node has died, and it is kept only because its backends answer."""
+    """Whether its node is absent, and other nodes keep it."""
     check_kind: str | None = None
     """The kind of the VIP's own check. None if it has no check of its own."""
     check_text: str = ""

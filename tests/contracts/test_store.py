@@ -179,6 +179,23 @@ async def test_the_entries_of_a_node_that_leaves_go_and_its_store_has_ended(engi
 
 
 @engines
+async def test_the_last_entries_of_an_owner_are_handed_over_with_their_version(engine: Engine) -> None:
+    async with stores(engine, 2) as (nodes, (one, other)):
+        await one.change_own({"a": b"1", "b": b"2"})
+        await until_async(lambda: other.get(one.me, "b"))
+        earlier = other.lapses.version_of(one.me)
+        await one.delete_own("b")
+        await until_async(lambda: not other.get(one.me, "b"))
+        assert other.lapses.take() == []
+        await nodes.leave(one)
+        await until_async(lambda: not other.entries())
+        (lapse,) = other.lapses.take()
+        assert (lapse.owner, lapse.entries) == (one.me, {"a": b"1"})
+        assert lapse.version > earlier
+        assert other.lapses.version_of(one.me) is None
+
+
+@engines
 async def test_a_new_node_sees_earlier_entries(engine: Engine) -> None:
     async with stores(engine, 1) as (nodes, (one,)):
         await one.change_own({"a": b"1", "b": b"2"})

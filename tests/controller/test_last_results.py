@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.verdicts import BAD, GOOD, HANDOVER_SECONDS, OF_VIP, OFF, UNHEALTHY, _key_of
+from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import encode
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.vips.claims import Claim
@@ -17,10 +16,9 @@ from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPSettings
 from tests.controller.test_controller import HERE, OTHER, OUTSIDE, THERE, WEB, Node, claimed, on
 from tests.controller.test_large_tables import calls_of
-from tests.controller.test_orphans import ALIVE, DOWN, write
+from tests.controller.test_orphans import ALIVE, DOWN, LOWER, THIRD, THIRD_HOST, lapse, write
 from tests.controller.test_reachability import members, record
 
-THIRD, THIRD_HOST = NodeId(b"\3" * 16), "10.0.0.3"
 ILL = on(OUTSIDE)
 CLAIMS = claimed(on(HERE), ILL)
 FAILS = {f"{BAD}{ILL.key}": b"answered 503"}
@@ -43,7 +41,7 @@ def left_alone(entries) -> Node:
     node.look()
     see(node, DOWN)
     node.weights(after=60)
-    write(node, OTHER, {})
+    lapse(node)
     node.weights(after=1)
     return node
 
@@ -51,7 +49,7 @@ def left_alone(entries) -> Node:
 def entries_of(node: Node) -> dict[str, bytes]:
     node.controller.steering.checks()
     entries = node.controller.orphans.entries | node.controller.steering.entries({})
-    return {key: value for key, value in entries.items() if not key.startswith(OFF)}
+    return {key: value for key, value in entries.items() if not key.startswith(OFF) and key != ABSENT}
 
 
 @BOTH_KINDS
@@ -91,8 +89,7 @@ def test_a_copy_counts_only_from_a_node_that_publishes_the_absent_claim(entries)
 @BOTH_KINDS
 def test_only_the_nodes_that_publish_the_absent_claim_repeat_its_results(entries) -> None:
     node = left_alone(entries)
-    lower = [replace(record(0, f"10.0.1.{number}"), id=NodeId(bytes(15) + bytes([number]))) for number in (1, 2, 3)]
-    node.members |= members(*((one, ALIVE) for one in lower))
+    node.members |= members(*((one, ALIVE) for one in LOWER))
     assert (node.weights(), entries_of(node)) == (OUT, {})
 
 
@@ -121,7 +118,7 @@ def test_a_failure_waits_for_the_first_result_of_a_live_claimant(claimant: NodeI
     see(node, ALIVE if claimant == OTHER else DOWN, third=ALIVE)
     write(node, claimant, CLAIMS)
     assert node.weights(after=HANDOVER_SECONDS - 1) == OUT
-    assert entries_of(node) == {}
+    assert entries_of(node).keys() <= {f"{ABSENT}{OTHER}"}
     if result is not None:
         write(node, claimant, CLAIMS | result)
         assert node.weights() == weights

@@ -9,11 +9,12 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claims.entries import encode
-from pyminuteman.controller.claims.orphans import PREFIX
+from pyminuteman.controller.claims.absences import ABSENT, EMPTY_KEPT, ORPHAN, PREFIXES, Notice, Rank
+from pyminuteman.controller.claims.entries import WRITTEN, encode
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, SHUTTING_DOWN
 from pyminuteman.controller.operators import forgotten
+from pyminuteman.kv.lapses import Lapse
 from pyminuteman.kv.operations import Assign, SharedKey
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
@@ -26,6 +27,9 @@ from tests.controller.test_reachability import members, record
 
 ALIVE, DOWN, LEFT = MemberStatus.ALIVE, MemberStatus.DOWN, MemberStatus.LEFT
 EPOCHS = count(2)
+THIRD, THIRD_HOST = NodeId(b"\3" * 16), "10.0.0.3"
+BY_HAND = {WRITTEN: b"file"}
+LOWER = [replace(record(0, f"10.0.1.{number}"), id=NodeId(bytes(15) + bytes([number]))) for number in (1, 2, 3)]
 
 
 def write(node: Node, owner: NodeId, entries) -> None:
@@ -34,25 +38,41 @@ def write(node: Node, owner: NodeId, entries) -> None:
     node.update()
 
 
-def bereft(*backends, status: MemberStatus = DOWN, answers=None) -> Node:
+def lapse(node: Node, owner: NodeId = OTHER, **changed) -> None:
+    """End another node's lease."""
+    node.replica.lapses.add(node.replica._last_of(owner)._replace(**changed), 0.0)
+    node.replica.owners.lapse(owner)
+    node.update()
+
+
+def copy_of(claims, rank: Rank | None, owner: NodeId = OTHER) -> dict[str, bytes]:
+    """What a node publishes of an absent one. Without a rank, it is a node of 0.2.0."""
+    copies = {f"{ORPHAN}{owner}/{key}": value for key, value in claims.items()}
+    return copies if rank is None else copies | {ABSENT: b"", f"{ABSENT}{owner}": Notice(rank, 1, ("file",)).encode()}
+
+
+def bereft(*backends, status: MemberStatus = DOWN, answers=None, more=None) -> Node:
     """A node that has seen the entries of another one vanish."""
-    node = Node(others=claimed(*backends))
+    node = Node(others=claimed(*backends) | (more or {}))
     node.members = members((record(2, THERE), ALIVE))
     node.begin()
     node.look()
     node.members, node.network.answers = members((record(2, THERE), status)), answers or {}
     node.weights(after=60)
-    write(node, OTHER, {})
+    if status is ALIVE:
+        write(node, OTHER, {})
+    else:
+        lapse(node)
     return node
 
 
 def publish(node: Node) -> None:
-    gone = dict.fromkeys(key for key in node.replica.own() if key.startswith(PREFIX))
+    gone = dict.fromkeys(key for key in node.replica.own() if key.startswith(PREFIXES))
     node.replica.change_own(gone | node.controller.orphans.entries)
     at_once(node.controller.update(Changes(own=frozenset(gone | node.controller.orphans.entries))))
 
 
-def test_a_vip_outlives_its_claimant_while_a_backend_answers() -> None:
+def test_a_vip_from_a_registry_outlives_its_claimant_while_a_backend_answers() -> None:
     node = bereft(on(HERE), on(OUTSIDE))
     assert node.weights() == node.weights(after=3600) == {HERE: 1, OUTSIDE: 1}
     assert [claim.node for claim in node.controller.orphans.kept.values()] == [str(OTHER)]
@@ -81,7 +101,7 @@ def test_a_shutdown_takes_out_the_backends_of_its_host_until_they_answer_again(a
     node.members, node.network.answers = members((before, DOWN)), {THERE: SILENT}
     for second in range(away_seconds):
         if second == 60:
-            write(node, OTHER, {})
+            lapse(node)
         assert node.weights(after=1) == {HERE: 1}
     node.members, node.network.answers = members((replace(before, epoch=before.epoch + 1), ALIVE)), {THERE: REFUSED}
     write(node, OTHER, last_words)
@@ -91,7 +111,148 @@ def test_a_shutdown_takes_out_the_backends_of_its_host_until_they_answer_again(a
 
 
 def test_what_was_only_on_the_dead_host_goes_with_the_lease() -> None:
-    assert bereft(on(THERE), answers={THERE: SILENT}).weights() == {}
+    node = bereft(on(THERE), answers={THERE: SILENT})
+    assert (node.weights(after=5), node.controller.orphans.kept) == ({}, {})
+
+
+@pytest.mark.parametrize("known", [members((record(2, THERE), DOWN)), {}], ids=["seen to die", "after a power cut"])
+def test_a_definition_stays_however_long_its_backends_are_silent(known) -> None:
+    node = Node(others=claimed(on(OUTSIDE)) | BY_HAND)
+    node.members, node.network.answers = known, {OUTSIDE: REFUSED}
+    node.begin()
+    lapse(node)
+    assert OUTSIDE in node.weights(after=600)
+    node.network.answers = {}
+    assert node.weights(after=30) == {OUTSIDE: 1}
+
+
+def test_a_lapse_before_the_first_look_is_not_missed() -> None:
+    node = Node(others=claimed(on(OUTSIDE)) | BY_HAND)
+    lapse(node)
+    node.begin()
+    assert node.weights() == {OUTSIDE: 1}
+
+
+@pytest.mark.parametrize("has_lapsed", [True, False], ids=["cut off", "switched off"])
+def test_a_later_version_ends_what_this_node_remembers(has_lapsed: bool) -> None:
+    node = Node(others=claimed(on(HERE)) | claimed(on(OUTSIDE), key=API) | BY_HAND)
+    node.begin()
+    if has_lapsed:
+        lapse(node)
+    assert node.weights() == {HERE: 1, OUTSIDE: 1}
+    write(node, THIRD, copy_of(claimed(on(OUTSIDE), key=API), Rank((1, 99))))
+    assert node.weights() == {OUTSIDE: 1}
+    assert on(HERE).key in node.look().dismissed, "its removal is not held back"
+    if not has_lapsed:
+        lapse(node)
+        assert node.weights() == {OUTSIDE: 1}
+
+
+@pytest.mark.parametrize("rank", [Rank((1, 1), 5), None])
+@pytest.mark.parametrize("has_lapsed", [True, False])
+def test_an_earlier_version_brings_nothing_back(rank: Rank | None, has_lapsed: bool) -> None:
+    node = Node(others=BY_HAND | {"other": b""})
+    node.begin()
+    if has_lapsed:
+        lapse(node)
+    write(node, THIRD, copy_of(claimed(on(HERE)), rank))
+    assert node.weights() == {}
+    assert (f"{ABSENT}{OTHER}" in node.controller.orphans.entries) == has_lapsed
+
+
+@pytest.mark.parametrize("junk", [None, b"", b"\xc1", b"\x91\x01"])
+def test_the_copies_of_an_older_node_count_if_there_are_no_others(junk: bytes | None) -> None:
+    node = Node()
+    write(node, THIRD, copy_of(claimed(on(HERE)), None) | ({} if junk is None else {f"{ABSENT}{OTHER}": junk}))
+    node.begin()
+    assert node.weights() == {HERE: 1}
+
+
+@pytest.mark.parametrize(("entries", "weights"), [({"any": b""}, {}), ({ABSENT: b""}, {HERE: 1})], ids=["0.2.0", "later"])
+def test_the_disk_is_not_believed_beside_a_witness_that_cannot_report_deletions(entries, weights) -> None:
+    node = Node(others=claimed(on(HERE)) | BY_HAND)
+    write(node, THIRD, entries)
+    node.begin()
+    lapse(node, witnesses=frozenset({THIRD}))
+    assert node.weights() == weights
+
+
+def test_a_copy_that_goes_in_parts_takes_no_backend_away() -> None:
+    node, rank = Node(), Rank((1, 9))
+    write(node, THIRD, copy_of(claimed(on(HERE), on(OUTSIDE)), rank))
+    node.begin()
+    write(node, THIRD, copy_of(claimed(on(HERE)), rank))
+    assert node.weights() == {HERE: 1, OUTSIDE: 1}
+    write(node, THIRD, {})
+    assert node.weights() == {HERE: 1, OUTSIDE: 1}
+
+
+def test_a_replaced_definition_does_not_return_when_its_replacement_is_deleted() -> None:
+    node = bereft(on(OUTSIDE), more=BY_HAND)
+    node.members |= members((record(3, THIRD_HOST), ALIVE))
+    write(node, THIRD, claimed(on(HERE), source="deploy") | {WRITTEN: b"deploy"})
+    assert node.weights() == {HERE: 1}
+    write(node, THIRD, {WRITTEN: b"deploy"})
+    assert node.weights() == {}
+    assert Notice.decode(node.controller.orphans.entries[f"{ABSENT}{OTHER}"]).rank.removals == 1
+
+
+@pytest.mark.parametrize("rival", ["a label", "a dead node", "a local source"])
+def test_a_definition_survives_other_rivals(rival: str) -> None:
+    node = bereft(on(OUTSIDE), more=BY_HAND)
+    node.members |= members((record(3, THIRD_HOST), DOWN if rival == "a dead node" else ALIVE))
+    node.look()
+    if rival == "a local source":
+        node.say(SourceSnapshot("file", SourceState.of([VIP(WEB, (on(HERE),))]), "none"))
+    else:
+        write(node, THIRD, encode([Claim(VIP(WEB, (on(HERE),)), "docker" if rival == "a label" else "file", order=1)]))
+    assert node.weights() == ({OUTSIDE: 1} if rival == "a label" else {HERE: 1})
+    node.say()
+    write(node, THIRD, {})
+    assert node.weights() == {OUTSIDE: 1}
+
+
+def test_a_node_that_never_met_the_absent_one_drops_its_backends_on_members() -> None:
+    node = Node(others=claimed(on(HERE), on(THERE)) | BY_HAND)
+    lapse(node)
+    node.begin()
+    node.say(SourceSnapshot("file", SourceState.of([VIP(WEB, (on(OUTSIDE),))])))
+    assert node.weights() == {OUTSIDE: 1, THERE: 1}
+
+
+def test_a_leave_of_an_earlier_life_ends_nothing() -> None:
+    node = Node()
+    node.members = members((record(2, THERE), LEFT))
+    write(node, THIRD, copy_of(claimed(on(HERE)), Rank((record(2, THERE).epoch + 1, 1))))
+    node.begin()
+    assert node.weights() == {HERE: 1}
+
+
+def test_an_absence_ends_when_its_node_was_back_for_a_moment() -> None:
+    node = bereft(on(HERE), more=BY_HAND)
+    assert node.weights() == {HERE: 1}
+    write(node, OTHER, BY_HAND)
+    assert (node.weights(), node.controller.orphans.entries) == ({}, {ABSENT: b""})
+
+
+def test_an_absence_without_claims_ends_as_soon_as_its_node_is_back() -> None:
+    node = bereft(on(HERE), status=LEFT)
+    node.look()
+    assert f"{ABSENT}{OTHER}" in node.controller.orphans.entries
+    node.members = {OTHER: replace(node.members[OTHER], status=ALIVE, since=node.network.now)}
+    write(node, OTHER, BY_HAND)
+    node.look()
+    assert node.controller.orphans.entries == {ABSENT: b""}
+
+
+def test_only_the_latest_absences_without_claims_are_remembered() -> None:
+    node = bereft(on(HERE), more=BY_HAND)
+    gone = [NodeId(b"\7" * 14 + (999 - number).to_bytes(2)) for number in range(EMPTY_KEPT + 5)]
+    node.look()
+    for one in gone:
+        node.replica.lapses.add(Lapse(one, (1, 1), {}), 0.0)
+    assert node.weights() == {HERE: 1}
+    assert node.controller.orphans.absences.known.keys() == {OTHER, *gone[5:]}
 
 
 @pytest.mark.parametrize("status", [ALIVE, LEFT])
@@ -149,34 +310,44 @@ def test_a_published_orphan_outlives_a_restart_and_ends_everywhere() -> None:
     first = bereft(on(HERE))
     first.weights(after=1)
     publish(first)
-    again = Node(own=first.replica.own() | {f"{PREFIX}nobody/vip/0": b""})
+    again = Node(own=first.replica.own() | {f"{ORPHAN}nobody/vip/0": b""})
     again.begin()
     assert again.controller.orphans.entries == first.controller.orphans.entries
     assert again.weights(after=60) == {HERE: 1}
     again.network.answers = {HERE: REFUSED}
-    assert (again.weights(after=60), again.controller.orphans.entries) == ({HERE: 1}, {}), "a copy is still published"
+    assert again.weights(after=60) == {HERE: 1}, "a copy is still published"
+    assert again.controller.orphans.entries.keys() == {ABSENT, f"{ABSENT}{OTHER}"}
     publish(again)
     assert (again.weights(), again.look().dismissed) == ({}, {on(HERE).key})
 
 
 def test_only_the_first_nodes_publish_and_one_stops_when_enough_others_have_begun() -> None:
-    lower = [replace(record(0, f"10.0.1.{number}"), id=NodeId(bytes(15) + bytes([number]))) for number in (1, 2, 3)]
-    crowd = members(*((one, ALIVE) for one in lower))
+    crowd = members(*((one, ALIVE) for one in LOWER))
     node = bereft(on(HERE))
     node.look()
     publish(node)
     entries = node.controller.orphans.entries
     node.members |= crowd
-    for one in lower:
+    for one in LOWER:
         node.look()
-        assert node.controller.orphans.entries == entries != {}
+        assert node.controller.orphans.entries == entries != {ABSENT: b""}
         write(node, one.id, entries)
-    assert (node.weights(), node.controller.orphans.entries) == ({HERE: 1}, {})
+    assert (node.weights(), node.controller.orphans.entries) == ({HERE: 1}, {ABSENT: b""})
+    publish(node)
+    assert (node.weights(after=60), node.controller.orphans.entries) == ({HERE: 1}, {ABSENT: b""})
+
+
+def test_a_node_publishes_out_of_turn_if_the_first_ones_do_not() -> None:
+    node = bereft(on(HERE), more=BY_HAND)
+    node.members |= members(*((one, ALIVE) for one in LOWER))
+    node.weights(after=0.5)
+    assert node.controller.orphans.entries == {ABSENT: b""}
+    node.weights(after=1)
+    assert f"{ABSENT}{OTHER}" in node.controller.orphans.entries
 
 
 def test_an_orphan_of_this_node_itself_is_ignored() -> None:
-    copies = {f"{PREFIX}{ME}/{key}": value for key, value in encode([Claim(VIP(WEB, (on(HERE),)))]).items()}
-    node = Node(others=copies)
+    node = Node(others=copy_of(claimed(on(HERE)), Rank((9, 9)), ME))
     node.begin()
     assert node.weights() == {}
 

@@ -7,6 +7,7 @@ import trio
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.views import status_view
+from pyminuteman.controller.claims.entries import WRITTEN
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.node_api import NotNow
@@ -178,7 +179,7 @@ async def test_old_and_malformed_confirmations_confirm_nothing_and_are_cleared_a
 def test_an_unread_source_gives_orders_only_if_the_store_remembers_it(state) -> None:
     sources = [SourceSnapshot("files", state, gives_orders=True)]
     assert removals.written_entry(sources, b"") == {}
-    assert removals.written_entry(sources, b"other\nfiles") == {removals.WRITTEN: b"files"}
+    assert removals.written_entry(sources, b"other\nfiles") == {WRITTEN: b"files"}
 
 
 @on_virtual_clock

@@ -35,6 +35,12 @@ def test_etcd_keys_are_human_readable() -> None:
     assert KEYS.shared(SharedKey.set("a/b")) == b"/s/shared/set/a/b"
 
 
+def test_entries_lapse_with_their_owners_token() -> None:
+    index = index_of({KEYS.own(ONE, "a"): b"1", KEYS.own(TWO, "a"): b"2", KEYS.token(ONE): b"", KEYS.token(TWO): b""})
+    changes = [KEYS.own(ONE, "a"), KEYS.own(TWO, "a"), KEYS.token(ONE), KEYS.token(TWO), KEYS.lives + b"nobody"]
+    assert index.lapsing(changes, {KEYS.token(TWO)}) == {ONE: {"a": b"1"}}
+
+
 @given(st.text(min_size=1, max_size=9).filter(str.isprintable))
 def test_keys_are_read_as_they_are_written(name: str) -> None:
     assert KEYS.read(KEYS.own(TWO, name)) == (TWO, name)

@@ -12,6 +12,7 @@ import pytest
 from pyminuteman.kv.codec import decode, encode
 from pyminuteman.kv.entries import Log
 from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError, TooManyKeys, ValueTooLarge
+from pyminuteman.kv.lapses import Lapse
 from pyminuteman.kv.messages import Buckets, Change, LogPart, LogWant, Message, Row, Rows, Same, States, Summary, Want
 from pyminuteman.kv.operations import Add, AddElement, Enable, Remove, SharedKey
 from pyminuteman.kv.owner_liveness import Presence
@@ -377,6 +378,19 @@ def test_restored_entries_last_for_a_lease_of_connected_time() -> None:
     assert again.owners.get(node(2), "y") == b"2"
     again.wake(START + 10_061)
     assert again.owners.entries("") == [Entry("x", node(1), b"1")]
+    assert again.lapses.take() == [Lapse(node(2), (EPOCH, 2), {"y": b"2"})]
+    assert again.lapses.version_of(node(2)) is None
+
+
+def test_a_lapse_from_the_disk_names_the_nodes_that_ran_all_the_while() -> None:
+    again = Replica(actor(1, EPOCH + 1), limits=StoreLimits(), rng=random.Random(1), wall_offset=WALL_OFFSET)  # noqa: S311
+    again.start(START, again.restore([Log.restored(node(number), EPOCH, 1, 1, {}) for number in (2, 3, 4)], [], START))
+    again.notice(node(3), EPOCH, Presence.ALIVE, START)
+    again.neighbours([node(3)], START)
+    again.notice(node(4), EPOCH + 1, Presence.ALIVE, START + 30)
+    again.wake(START + 61)
+    assert [(lapse.owner, lapse.witnesses) for lapse in again.lapses.take()] == [(node(2), {node(3)})]
+    assert again.lapses.version_of(node(3)) == (EPOCH, 1)
 
 
 # -- limits ------------------------------------------------------------------------------------------------------------

@@ -321,7 +321,7 @@ async def test_a_disk_error_is_not_fatal_and_is_retried(
             await store.put_own("k", b"1")
             await store.update(FLAG, Enable())
             await until_async(lambda: store.metrics()["store_write_failures_total"] >= 2)
-            assert store.problem == "the disk is full"
+            assert store.problem == "the disk is full. Free some space on that disk, or make it writable"
             assert store.get(store.me, "k") == b"1"
         await until_async(lambda: store.problem == "")
         assert caplog.text.count("the disk is full") == 1

@@ -16,8 +16,8 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import hosts, probes, rule
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import Steering
+from pyminuteman.controller.claims.absences import Absences
 from pyminuteman.controller.claims.entries import ClaimTable
-from pyminuteman.controller.claims.orphans import Orphans
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.kernel import held_back
 from pyminuteman.ipvs.shrinkage import Shrinkage
@@ -71,7 +71,7 @@ FAULTS: dict[str, tuple[object, str, object, int]] = {
     "a backend returns with its host": (BackendStates, "doubt", lambda *_: None, 4),
     "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 6),
     "another node's report is a verdict": (rule, "_of_report", lambda *_: Trouble.UNHEALTHY, 6),
-    "a VIP dies with its claimant": (Orphans, "adopt", lambda *_: None, 147),
+    "a VIP dies with its claimant": (Absences, "_begin", lambda *_: None, 147),
     "a loss is never held back": (Shrinkage, "exceeds", lambda *_: False, 6),
     "what was held back goes when half of it returns": (held_back, "QUIET_SECONDS", 0.0, 6),
     "a daemon that is restarted leaves": (BalancerCore, "announce_restart", BalancerCore.leave, 3),

@@ -175,7 +175,7 @@ def _orphans(observation: Observation) -> Found:
     for node, vips in sorted(by_node.items()):
         text = (
             f"{names(node)} is down, and no other node lists its backends for {abbreviate(sorted(vips))}. "
-            "They stay in use for as long as they answer. List them on another node, or remove them with: "
+            "They stay in use. List them on another node, or remove them with: "
             f"minuteman members forget {shlex.quote(names(node))}"
         )
         yield "orphaned", text

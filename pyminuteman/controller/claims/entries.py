@@ -44,6 +44,8 @@ CHECK: Final = "check/"
 _EXTRAS: Final = (HALTED, NO_RETRY, OPTIONS, BACKUP, CHECK)
 """These are separate entries, because nodes of the first release drop a head or a backend that has an extra field."""
 PREFIXES: Final = (PREFIX, *_EXTRAS)
+WRITTEN: Final = "written-sources"
+"""The key under which a node lists those of its sources that operators write, one on each line."""
 _PLACED_FIELDS: Final = ("scheduler", "flags", "persistence", "forward", "drain_seconds", "second_chance", "check")
 """The settings that released nodes expect in the head or in an entry of their own. This list never grows."""
 _OPTION_FIELDS: Final = tuple(setting.field for setting in SETTINGS if setting.field not in _PLACED_FIELDS)

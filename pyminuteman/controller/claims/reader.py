@@ -8,12 +8,13 @@ from typing import Protocol
 from pyminuteman._util.pieces import Pieces
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import PREFIXES, ClaimTable, changes
+from pyminuteman.kv.lapses import Lapses
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.kv.store import Changes, Entry
 
 
 class StoreReader(Protocol):
-    """The read-only part of :class:`pyminuteman.kv.store.Store`."""
+    """The read-only part of :class:`pyminuteman.kv.lapses.LapsingStore`."""
 
     @property
     def me(self) -> NodeId:
@@ -22,6 +23,10 @@ class StoreReader(Protocol):
     @property
     def is_complete(self) -> bool:
         """Whether the store has been read completely at least once."""
+
+    @property
+    def lapses(self) -> Lapses:
+        """The entries that have gone with their owners' leases."""
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
         """Every node's value for a key."""

@@ -17,6 +17,7 @@ from typing import Final
 
 from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.claims.entries import WRITTEN
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.intentions import HeldElsewhere, lines_of, listed_backends, read_sizes
 from pyminuteman.ipvs import ServiceKey
@@ -25,7 +26,6 @@ from pyminuteman.kv.operations import Assign, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
 from pyminuteman.vips.desired import DesiredState
 
-WRITTEN: Final = "written-sources"
 CONFIRMED: Final = "confirmed/"
 HELD_BACK: Final = "held-back"
 _TEXT_MAX: Final = 200

@@ -19,16 +19,18 @@ from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import weights_in
-from pyminuteman.controller.claims import delegation, orphans
-from pyminuteman.controller.claims.entries import PREFIX, ClaimTable, changes
+from pyminuteman.controller.claims import absences, delegation
+from pyminuteman.controller.claims.entries import PREFIX, WRITTEN, ClaimTable, changes
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.kernel.sync import KernelSync
+from pyminuteman.controller.operators.removals import written_entry
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import IPVSTable
+from pyminuteman.kv.lapses import Lapses
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.kv.replica import Replica
 from pyminuteman.kv.replication import Output
@@ -41,6 +43,7 @@ from pyminuteman.testing.simulation.checking import Checks, Prober
 from pyminuteman.testing.simulation.machines import Machine, Machines
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.stores import StoreCore, StoreCores
+from pyminuteman.testing.simulation.vip_sources import Files
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
@@ -50,7 +53,7 @@ _POLICY: Final = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_netwo
 _JOIN_SECONDS: Final = 5.0
 _SETTLE_SECONDS: Final = 10.0
 _HEALTH: Final = SourceHealthConfig()
-_PREFIXES: Final = (PREFIX, *verdicts.PREFIXES, orphans.PREFIX, delegation.PREFIX)
+_PREFIXES: Final = (PREFIX, *verdicts.PREFIXES, *absences.PREFIXES, delegation.PREFIX, WRITTEN)
 
 
 class ReplicaReader:
@@ -67,6 +70,10 @@ class ReplicaReader:
     def is_complete(self) -> bool:
         """Whether it has compared itself with others, or is alone."""
         return self._replica.is_ready
+
+    @property
+    def lapses(self) -> Lapses:
+        return self._replica.lapses
 
     def own(self) -> dict[str, bytes]:
         return self._replica.own()
@@ -179,7 +186,8 @@ class BalancerCore(StoreCore):
     def _decide(self, now: float) -> list[Effect]:
         """Publish claims and health, compute the desired state, and program the kernel."""
         snapshots = [
-            SourceSnapshot(source.name, state) for source, state in zip(self.machine.sources, self._states, strict=True)
+            SourceSnapshot(source.name, state, gives_orders=isinstance(source, Files))
+            for source, state in zip(self.machine.sources, self._states, strict=True)
         ]
         self._apply_store_changes()
         own_claims = at_once(self.controller.own_claims(snapshots))
@@ -187,9 +195,10 @@ class BalancerCore(StoreCore):
         at_once(self.controller.steering.follow(listed, _HEALTH))
         self.controller.set_local(own_claims.local.entries, own_claims.published.entries)
         delegated = self.controller.delegation.sources
-        effects = self._publish(own_claims.published.entries, now)
+        claims = own_claims.published.entries | written_entry(snapshots, b"")
+        effects = self._publish(claims, now)
         state = at_once(self.controller.look(snapshots, self._checks.known(), now))
-        effects += self._publish(own_claims.published.entries, now)  # verdicts and orphans come from the look
+        effects += self._publish(claims, now)  # verdicts and orphans come from the look
         if self.controller.delegation.sources != delegated:
             return effects + self._decide(now)  # its claims move between the store and this node
         self.state = state

@@ -106,6 +106,18 @@ class Documents:
                 self._documents[key] = json.dumps({"listen": str(vip), "backend": rows}).encode()
 
 
+class Files(Documents):
+    """Documents that an operator writes on one host, so that what is missing from them was removed on purpose."""
+
+    def put(self, vip: VIPKey, backends: tuple[BackendKey, ...]) -> None:
+        self.vips[vip] = backends
+        self.mend()
+
+    def delete(self, vip: VIPKey) -> None:
+        del self.vips[vip]
+        self._documents[str(vip).encode()] = None
+
+
 class Marathon:
     """Marathon apps with a health check, whose results are lost when the leader changes."""
 

@@ -1,0 +1,277 @@
+"""What the cluster knows of each absent node: the last version of its entries, and the claims that are left of it. Pure.
+
+An *absence* is published as ``absent/NODE``, and its claims as ``orphan/NODE/KEY``. Both are the publisher's own entries, so
+every node has them on its disk.
+
+1. An absence begins when the store drops a node's entries. It has their version, and counts the removals from it since.
+2. The higher rank wins. An absence without claims is published too: it tells a node that was cut off or switched off that
+   the claims it remembers were deleted.
+3. Copies without a rank are from nodes of 0.2.0, and have the lowest.
+4. The first :data:`COPIES` live nodes publish an absence. If they do not, because they are older or know less, the next ones
+   take their places, a second apart.
+5. An absence ends when its node has been back for long enough to have published its claims.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final, NamedTuple
+
+import msgpack
+
+from pyminuteman._util.packing import packb
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller.claims.entries import FIELDS_MAX, WRITTEN, ClaimTable, encode, head_of
+from pyminuteman.controller.claims.reader import StoreReader
+from pyminuteman.kv.lapses import Lapse, Version
+from pyminuteman.kv.store import Changes
+from pyminuteman.membership.effects import MemberStatus
+from pyminuteman.membership.members import Member
+from pyminuteman.membership.records import MSGPACK_CAPS
+from pyminuteman.vips.claims import Claim
+
+ABSENT: Final = "absent/"
+"""The bare prefix is a key too. Each node that ranks absences publishes it."""
+ORPHAN: Final = "orphan/"
+PREFIXES: Final = (ABSENT, ORPHAN)
+COPIES: Final = 3
+EMPTY_KEPT: Final = 256
+"""How many absences without claims are remembered. Each costs every look a few microseconds."""
+_TURN_SECONDS: Final = 1.0
+_BACK_SECONDS: Final = 15.0
+"""A starting node waits up to 10 s for its sources."""
+
+
+class Rank(NamedTuple):
+    """Orders two accounts of one absent node."""
+
+    version: Version = (0, 0)
+    removals: int = 0
+
+
+class Notice(NamedTuple):
+    """The value of ``absent/NODE``.
+
+    Attributes:
+        serial: Higher than that of the absences before it, so that the oldest can be forgotten without a common clock.
+        written: The names of the node's sources that operators write.
+    """
+
+    rank: Rank = Rank()
+    serial: int = 0
+    written: tuple[str, ...] = ()
+
+    def encode(self) -> bytes:
+        return packb([*self.rank.version, self.rank.removals, self.serial, "\n".join(self.written)])
+
+    @classmethod
+    def decode(cls, value: bytes) -> Notice:
+        """What cannot be read counts as a copy without a rank. Later releases may add fields."""
+        with suppress(ValueError, TypeError, msgpack.UnpackException):
+            match msgpack.unpackb(value, max_array_len=FIELDS_MAX, **MSGPACK_CAPS):
+                case [int(epoch), int(version), int(removals), int(serial), str(written), *_] if (
+                    max(removals, serial) < 1 << 62
+                ):
+                    return cls(Rank((epoch, version), removals), serial, tuple(written.splitlines()))
+        return cls()
+
+
+@dataclass(slots=True)
+class Absence:
+    """An absent node's claims, by the keys of their heads."""
+
+    notice: Notice
+    claims: dict[str, Claim] = field(default_factory=dict)
+    uncovered_since: float = inf
+    """Since when too few nodes have published it."""
+
+    def remove(self, head: str, rest: Claim | None) -> None:
+        """Remove a claim for good, on all nodes. ``rest`` is what stays of it."""
+        del self.claims[head]
+        if rest is not None:
+            self.claims[head] = rest
+        rank = self.notice.rank
+        self.notice = self.notice._replace(rank=Rank(rank.version, rank.removals + 1))
+
+
+class Absences:
+    """Follows the absences in a store.
+
+    Attributes:
+        known: By the absent node.
+        entries: Those of this node, to be published.
+        published: The absent nodes that are in them.
+        again_at: When this node's turn to publish comes, or an absence ends.
+    """
+
+    def __init__(self, store: StoreReader) -> None:
+        self.known: dict[NodeId, Absence] = {}
+        self.entries = {ABSENT: b""}
+        self.published: Mapping[NodeId, tuple[Notice, tuple[Claim, ...]]] = {}
+        self.again_at = inf
+        self._store = store
+        self._notices: dict[NodeId, dict[NodeId, Notice]] = {}
+        """By the absent node, then by the publisher."""
+        self._copies = ClaimTable()
+        """For each absent node, the copies of the highest rank that is published."""
+        self._copy_keys: dict[NodeId, set[str]] = {}
+
+    # Reading
+
+    def update(self, changes: Changes) -> None:
+        """Read the entries that have changed."""
+        keys = {key for key in changes.own if key.startswith(PREFIXES)}
+        if changes.everything:
+            keys = {entry.key for prefix in PREFIXES for entry in self._store.entries(prefix)}
+            keys.update(f"{ABSENT}{owner}" for owner in self._notices.keys() | self._copy_keys.keys())
+        by_owner: dict[NodeId, set[str]] = {}
+        for key in keys:
+            with suppress(ValueError):  # the key names no node
+                by_owner.setdefault(NodeId.parse(key.split("/")[1]), set()).add(key)
+        for owner, changed in by_owner.items():
+            self._read(owner, changed)
+
+    def _read(self, owner: NodeId, keys: set[str]) -> None:
+        copy_keys = self._copy_keys.pop(owner, set())
+        if (name := f"{ABSENT}{owner}") in keys:
+            keys = (keys | copy_keys) - {name}  # the copies of other publishers may count now
+            self._notices[owner] = {node: Notice.decode(value) for node, value in self._store.get_all(name).items()}
+            if not self._notices[owner]:
+                del self._notices[owner]
+        best = self._best(owner).rank
+        for key in keys:
+            values = self._store.get_all(key)
+            (copy_keys.add if values else copy_keys.discard)(key)
+            value = next((values[node] for node in values if self._rank_of(owner, node) == best), None)
+            self._copies.update(owner, key.removeprefix(f"{ORPHAN}{owner}/"), value)
+        if copy_keys:
+            self._copy_keys[owner] = copy_keys
+
+    def _best(self, owner: NodeId) -> Notice:
+        return max(self._notices.get(owner, {}).values(), default=Notice())
+
+    def _rank_of(self, owner: NodeId, publisher: NodeId) -> Rank:
+        return self._notices.get(owner, {}).get(publisher, Notice()).rank
+
+    def copiers(self, owner: NodeId, head: str) -> set[NodeId]:
+        """The other nodes that publish a claim of an absent node."""
+        return self._store.get_all(f"{ORPHAN}{owner}/{head}").keys() - {self._store.me}
+
+    def is_copied(self, owner: NodeId, head: str) -> bool:
+        """Whether any node publishes a claim as part of the absence that this node knows."""
+        rank = self.known[owner].notice.rank
+        return any(self._rank_of(owner, node) == rank for node in self._store.get_all(f"{ORPHAN}{owner}/{head}"))
+
+    # Deciding
+
+    def follow(self, members: Mapping[NodeId, Member], now: float) -> list[Claim]:
+        """Bring :attr:`known` up to date. Return the claims that a higher rank has shown to be removed."""
+        self.again_at = inf
+        before = {owner: absence.claims for owner, absence in self.known.items()}
+        for lapse in self._store.lapses.take():
+            self._begin(lapse)
+        for owner in self._notices.keys() | self._copy_keys.keys():
+            self._learn(owner)
+        for owner in [owner for owner in self.known if self._is_over(owner, members.get(owner), now)]:
+            del self.known[owner]
+        empty = [(absence.notice.serial, owner) for owner, absence in self.known.items() if not absence.claims]
+        for _, owner in sorted(empty)[:-EMPTY_KEPT]:
+            del self.known[owner]
+        return [
+            claim
+            for owner in before.keys() & self.known.keys()
+            for head, claim in before[owner].items()
+            if head not in self.known[owner].claims
+        ]
+
+    def _begin(self, lapse: Lapse) -> None:
+        if lapse.witnesses - self._store.get_all(ABSENT).keys():
+            return  # a node of 0.2.0 has seen the owner's end, and would not tell us of a deletion
+        known = self.known.get(lapse.owner)
+        if known is not None and known.notice.rank.version >= lapse.version:
+            return
+        table = ClaimTable()
+        for key, value in lapse.entries.items():
+            table.update(lapse.owner, key, value)
+        serial = 1 + max((absence.notice.serial for absence in self.known.values()), default=0)
+        written = tuple(lapse.entries.get(WRITTEN, b"").decode(errors="replace").splitlines())
+        self.known[lapse.owner] = Absence(Notice(Rank(lapse.version), serial, written), _by_head(table.all()))
+
+    def _learn(self, owner: NodeId) -> None:
+        """Take over what other nodes publish, unless this node knows better."""
+        best, known = self._best(owner), self.known.get(owner)
+        valid = self._store.lapses.version_of(owner)
+        if valid is not None and valid >= best.rank.version:
+            return
+        if known is None or known.notice.rank < best.rank:
+            known = self.known[owner] = Absence(best)
+        if known.notice.rank != best.rank:
+            return
+        for head, copy in _by_head(self._copies.claims_by(owner)).items():
+            # A large copy arrives in parts, and goes in parts.
+            if head not in known.claims or len(copy.vip.backends) >= len(known.claims[head].vip.backends):
+                known.claims[head] = copy
+
+    def _is_over(self, owner: NodeId, member: Member | None, now: float) -> bool:
+        if owner == self._store.me:
+            return True
+        absence, valid = self.known[owner], self._store.lapses.version_of(owner)
+        if member is None or member.status is not MemberStatus.ALIVE:
+            return valid is not None and valid >= absence.notice.rank.version  # it was back, and a new lease is running
+        if now >= member.since + _BACK_SECONDS:
+            return True
+        if not absence.claims and valid is not None:
+            return True  # nothing has to be bridged
+        self.again_at = min(self.again_at, member.since + _BACK_SECONDS)
+        return False
+
+    def outdated(self, members: Mapping[NodeId, Member]) -> set[NodeId]:
+        """The absent nodes of which the store still has older entries, from this node's disk or from before a partition."""
+        found = set()
+        for owner, absence in self.known.items():
+            if owner in members and members[owner].status is MemberStatus.ALIVE:
+                continue
+            valid = self._store.lapses.version_of(owner)
+            if valid is not None and valid < absence.notice.rank.version:
+                found.add(owner)
+        return found
+
+    # Publishing
+
+    def publish(self, live: Collection[NodeId], left_out: Collection[tuple[NodeId, str]], now: float) -> None:
+        """Bring :attr:`entries` up to date. ``live`` are the other live members, and ``left_out`` claims not to publish."""
+        place = sum(node < self._store.me for node in live) if self.known else 0
+        published = {
+            owner: (absence.notice, tuple(claim for head, claim in absence.claims.items() if (owner, head) not in left_out))
+            for owner, absence in self.known.items()
+            if self._is_my_turn(owner, place, live, now)
+        }
+        if published == self.published:
+            return
+        self.published = published
+        self.entries = {ABSENT: b""}
+        for owner, (notice, claims) in published.items():
+            self.entries |= {f"{ORPHAN}{owner}/{key}": value for key, value in encode(claims).items()}
+            self.entries[f"{ABSENT}{owner}"] = notice.encode()  # last, because it makes the copies count
+
+    def _is_my_turn(self, owner: NodeId, place: int, live: Collection[NodeId], now: float) -> bool:
+        me, absence = self._store.me, self.known[owner]
+        notices = self._notices.get(owner, {})
+        publishers = [node for node in notices if node in live and notices[node].rank == absence.notice.rank]
+        if place < COPIES or me in notices:
+            return sum(node < me for node in publishers) < COPIES
+        if len(publishers) >= COPIES:
+            absence.uncovered_since = inf
+            return False
+        absence.uncovered_since = min(absence.uncovered_since, now)
+        due = absence.uncovered_since + (place + 1 - COPIES) * _TURN_SECONDS
+        if now < due:
+            self.again_at = min(self.again_at, due)
+        return now >= due
+
+
+def _by_head(claims: Iterable[Claim]) -> dict[str, Claim]:
+    return {head_of(claim): claim for claim in claims}

@@ -1,0 +1,54 @@
+"""The last entries of owners whose leases have ended, for a reader that wants to keep some of them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple, Protocol, TypeAlias
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.kv.store import Store
+
+Version: TypeAlias = tuple[int, int]
+"""Of two states of one owner's entries, the later has the higher version. It begins with the owner's epoch, or 0 in etcd."""
+
+_KEPT_SECONDS: Final = 60.0
+"""Longer than a node takes to start. Most programs that open a store have no use for lapses, and never take them."""
+
+
+class Lapse(NamedTuple):
+    """An owner's entries as this node last had them.
+
+    Attributes:
+        witnesses: If they come from the disk and this process has never met the owner, the nodes that ran all the while. These
+            may have seen later entries.
+    """
+
+    owner: NodeId
+    version: Version
+    entries: Mapping[str, bytes]
+    witnesses: frozenset[NodeId] = frozenset()
+
+
+class Lapses:
+    """The lapses that nobody has taken yet. ``version_of`` gives the version of an owner's entries while they are valid."""
+
+    def __init__(self, version_of: Callable[[NodeId], Version | None]) -> None:
+        self.version_of = version_of
+        self._waiting: list[tuple[float, Lapse]] = []
+
+    def add(self, lapse: Lapse, now: float) -> None:
+        if self._waiting and self._waiting[0][0] < now - _KEPT_SECONDS:
+            self._waiting = [(at, one) for at, one in self._waiting if at >= now - _KEPT_SECONDS]
+        self._waiting.append((now, lapse))
+
+    def take(self) -> list[Lapse]:
+        waiting, self._waiting = self._waiting, []
+        return [lapse for _, lapse in waiting]
+
+
+class LapsingStore(Store, Protocol):
+    """What a node needs of a store, beyond the public interface. Both engines have it."""
+
+    @property
+    def lapses(self) -> Lapses:
+        """The entries that have gone with their owners' leases."""

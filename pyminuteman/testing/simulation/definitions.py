@@ -1,0 +1,181 @@
+"""Seeded scenarios in which operators add and delete VIPs, while hosts lose power and the network splits.
+
+A definition goes when somebody removes it, and then stays gone:
+
+1. A host that has served a VIP keeps it until it is deleted.
+2. A host that has seen a VIP go never has it again.
+3. In the end the hosts that run agree, whichever of the others stay off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+from random import Random
+from typing import Final
+
+from pyminuteman.kv.store import StoreLimits
+from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.records import Record
+from pyminuteman.testing.simulation.balancers import BalancerCore, Balancers
+from pyminuteman.testing.simulation.balancing import OUTSIDE, Outcome
+from pyminuteman.testing.simulation.process import Host
+from pyminuteman.testing.simulation.seeds import seeded
+from pyminuteman.testing.simulation.stores import StoreCore
+from pyminuteman.testing.simulation.story import WORLD, Story
+from pyminuteman.testing.simulation.vip_sources import Files
+from pyminuteman.testing.simulation.world import Simulation, SimulationFailed
+from pyminuteman.vips.model import BackendKey, VIPKey
+
+_BACKEND: Final = BackendKey(OUTSIDE[0], 8080)
+_PAUSES: Final = (0.5, 3.0, 12.0, 30.0)
+"""Between two acts: less than a start takes, less than a lease, about a lease, and enough for everything."""
+_SETTLED_SECONDS: Final = 45.0
+_CHECK_SECONDS: Final = 0.5
+
+
+class _Core(BalancerCore):
+    limits = StoreLimits(lease_seconds=6.0)
+
+
+class _Cores(Balancers):
+    def make(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:
+        return _Core(me, config=config, rng=rng, wall_offset=wall_offset, cores=self)
+
+
+class _World:
+    def __init__(self, seed: int) -> None:
+        self.rng = seeded("definitions", seed)
+        self.story, self.cores = Story(), _Cores(seed)
+        self.world = Simulation(seed, nodes=self.rng.choice((3, 4, 6)), core=self.cores, story=self.story)
+        self.hosts = self.world.hosts
+        self.files = {host.name: Files("files", {}) for host in self.hosts}
+        for host in self.hosts:
+            self.cores.machines.add(host.endpoint.address, [self.files[host.name]])
+        self.cores.machines.servers = {_BACKEND}
+        self.written: dict[VIPKey, Host] = {}
+        self.deleted: set[VIPKey] = set()
+        self.had: dict[str, set[VIPKey]] = {host.name: set() for host in self.hosts}
+        self.lost: dict[str, set[VIPKey]] = {host.name: set() for host in self.hosts}
+        self.findings: dict[str, None] = {}
+        self.judged = {"kept without its host": 0, "deleted behind a host's back": 0}
+
+    # Checking
+
+    def tables(self) -> Iterator[tuple[Host, set[VIPKey]]]:
+        for host in self.hosts:
+            core = None if host.process is None else host.process.node
+            if isinstance(core, BalancerCore) and core.begun_at < inf:
+                yield host, set(core.state.resolutions)
+
+    def run(self, seconds: float) -> None:
+        end = self.world.now + seconds
+        while self.world.now < end:
+            self.world.run(seconds=_CHECK_SECONDS)
+            for host, vips in self.tables():
+                self._check(host, vips)
+
+    def _check(self, host: Host, vips: set[VIPKey]) -> None:
+        had, lost = self.had[host.name], self.lost[host.name]
+        for vip in had - vips - self.deleted:
+            self._report(f"{host.name} has lost {vip}, which nobody has deleted")
+        for vip in vips & lost & self.deleted:
+            self._report(f"the deleted {vip} is back on {host.name}")
+        lost |= (had - vips) & self.deleted
+        had |= vips
+
+    def check_agreement(self) -> None:
+        tables = list(self.tables())
+        for host, vips in tables:
+            for vip in set(self.written).difference(vips):
+                for other in (other for other, theirs in tables if vip in theirs):
+                    self._report(f"in the end {other.name} has {vip}, and {host.name} has not")
+            self.judged["kept without its host"] += sum(self.written[vip].process is None for vip in vips)
+
+    def _report(self, what: str) -> None:
+        if what not in self.findings:
+            self.world.tell("checker", what)
+            self.findings[what] = None
+
+    # Acts
+
+    def write(self) -> None:
+        host, vip = self.rng.choice(self.hosts), VIPKey.tcp(f"11.0.0.{len(self.written) + 1}", 80)
+        self.written[vip] = host
+        self.files[host.name].put(vip, (_BACKEND,))
+        self._read(host, f"{vip} is written")
+
+    def delete(self) -> None:
+        if left := [vip for vip in self.written if vip not in self.deleted]:
+            vip = self.rng.choice(left)
+            host = self.written[vip]
+            self.deleted.add(vip)
+            self.files[host.name].delete(vip)
+            self._read(host, f"{vip} is deleted")
+            self.judged["deleted behind a host's back"] += any(other.process is None for other in self.hosts)
+            if self.rng.choice((True, False)):
+                self.run(1.0)
+                self._switch(host, on=False)
+
+    def _read(self, host: Host, what: str) -> None:
+        self.world.tell(WORLD, f"{what} on {host.name}")
+        self.world.ask(host, lambda core, now: core.read_sources(now) if isinstance(core, BalancerCore) else [])
+
+    def _switch(self, host: Host, *, on: bool) -> None:
+        self.cores.machines.switch(host.endpoint.address, on=on)
+        if on:
+            self.world.start(host, contacts=[other.endpoint for other in self.hosts if other is not host])
+        else:
+            self.world.kill(host)
+
+    def switch_one(self) -> None:
+        host = self.rng.choice(self.hosts)
+        self._switch(host, on=host.process is None)
+
+    def power_cut(self) -> None:
+        """All hosts go down, and some come back. The server may be slower than they are."""
+        self.world.tell(WORLD, "the power fails")
+        for host in self.hosts:
+            self._switch(host, on=False)
+        self.cores.machines.serve(_BACKEND, on=self.rng.choice((True, False)))
+        for host in self.rng.sample(self.hosts, self.rng.randint(2, len(self.hosts) - 1)):
+            self.run(self.rng.choice((0.0, 2.0)))
+            self._switch(host, on=True)
+
+    def split(self) -> None:
+        hosts, size = self.rng.sample(self.hosts, len(self.hosts)), self.rng.randint(1, len(self.hosts) // 2)
+        self.world.tell(WORLD, f"{' '.join(host.name for host in hosts[:size])} are cut off")
+        self.world.heal()
+        self.world.partition(hosts[:size], hosts[size:])
+
+    def heal(self) -> None:
+        self.world.tell(WORLD, "the network is whole")
+        self.world.heal()
+
+
+def run_seed(seed: int) -> Outcome:
+    """Run the scenario of a seed."""
+    world = _World(seed)
+    acts = (
+        world.write,
+        world.delete,
+        world.delete,
+        world.switch_one,
+        world.switch_one,
+        world.power_cut,
+        world.split,
+        world.heal,
+    )
+    try:
+        for _ in range(4):
+            world.write()
+        world.run(10.0)
+        for _ in range(world.rng.randint(3, 8)):
+            world.rng.choice(acts)()
+            world.run(world.rng.choice(_PAUSES))
+        world.heal()
+        world.run(_SETTLED_SECONDS)
+        world.check_agreement()
+    except SimulationFailed as error:
+        world.findings[f"{error}: {error.__cause__!r}"] = None
+    return Outcome(seed, tuple(world.findings), tuple(world.story.last()), world.judged)

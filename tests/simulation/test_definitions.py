@@ -1,0 +1,47 @@
+"""A definition goes when somebody removes it, and then stays gone. Each planted fault is found."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyminuteman.controller.claims.absences import Absences, Rank
+from pyminuteman.testing.simulation.definitions import run_seed
+from pyminuteman.testing.simulation.runner import seed_pool
+
+SEEDS = 40
+
+
+def test_definitions_outlive_power_cuts_and_deletions_outlive_partitions() -> None:
+    with seed_pool() as pool:
+        outcomes = list(pool.map(run_seed, range(SEEDS), chunksize=5))
+    assert {one.seed: one.findings for one in outcomes if one.findings} == {}
+    for judged in outcomes[0].judged:
+        assert sum(bool(one.judged[judged]) for one in outcomes) > SEEDS / 5
+
+
+def _only_of_members_that_were_met(self, lapse, begin=Absences._begin):
+    if self._store._replica._liveness.knows(lapse.owner):
+        begin(self, lapse)
+
+
+def _without_its_version(self, lapse, begin=Absences._begin):
+    begin(self, lapse._replace(version=Rank().version))
+
+
+def _without_its_sources(self, lapse, begin=Absences._begin):
+    begin(self, lapse._replace(entries={key: value for key, value in lapse.entries.items() if "/" in key}))
+
+
+FAULTS = {
+    # What is wrong, what the checker says, and the first seed that finds it.
+    "the disk is not believed": (_only_of_members_that_were_met, "nobody has deleted", 4),
+    "versions are not compared": (_without_its_version, "is back", 11),
+    "a definition needs a backend that answers": (_without_its_sources, "nobody has deleted", 5),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_planted_fault_is_found(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    begin, words, found_by = FAULTS[fault]
+    monkeypatch.setattr(Absences, "_begin", begin)
+    assert any(words in finding for seed in (found_by, *range(SEEDS)) for finding in run_seed(seed).findings)
