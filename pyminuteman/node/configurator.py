@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Final, NoReturn
 
 import trio
@@ -142,32 +143,46 @@ class Configurator:
             return  # rules go by the name alone
         readers, members = operator_sources.readers_of_labels(self._runner.store), self._runner.membership.members()
         for source in self.config.sources:
-            node = readers.get(source.name)
-            if node is None or not make.is_written(source):
+            if source.name not in readers or not make.is_written(source):
                 continue
-            other = members[node].record.name if node in members else node.short
+            node = readers[source.name]
+            if node == self._runner.store.me:
+                continue  # it has just changed its kind here
+            other, fix = "a node that has gone", "Rename this source"
+            if node is not None and node in members:
+                other, fix = members[node].record.name, "Rename one of the two sources"
             text = (
                 f"operators write the source {source.name} here, but on {other} that is the name of a source which may not "
-                "choose addresses, so the nodes disagree about its VIPs. Rename one of the two sources"
+                f"choose addresses, so the nodes disagree about its VIPs. {fix}"
             )
             yield "settings", text
 
     async def _declare(self) -> NoReturn:
         while True:
             self._changed = trio.Event()
-            written = {source.name for source in self.config.sources if make.is_written(source)}
-            labelled = {source.name for source in self.config.sources} - written
+            seconds = _RETRY_SECONDS
             with suppress(StoreError):  # the status reports a store that cannot be written
-                if await operator_sources.mark_labelled(self._runner.store, labelled):
-                    await self._runner.wait_published()  # a mark must outlast the claims of its source
-                if self._unwithdrawn:
-                    await self._runner.wait_published()
-                    self._unwithdrawn = frozenset()
-                    self._update_policy()
-                await operator_sources.declare(self._runner.store, written=written - {make.PROGRAM}, labelled=labelled)
+                if await self._declare_once():
+                    seconds = inf
+            with trio.move_on_after(seconds):
                 await self._changed.wait()
-                continue
-            await trio.sleep(_RETRY_SECONDS)
+
+    async def _declare_once(self) -> bool:
+        """Return False if it must be repeated although nothing changes. Raises StoreError."""
+        store = self._runner.store
+        marked = operator_sources.marked_here(store)
+        # A source that was Docker's under the same name keeps the claims of labels until it has been read.
+        unread = {name for name, reader in self.readers.items() if reader.status.last_good_at is None}
+        written = {source.name for source in self.config.sources if make.is_written(source)}
+        waiting = written & marked & unread
+        labelled = {source.name for source in self.config.sources} - written | waiting
+        await operator_sources.mark_labelled(store, labelled)
+        if marked - labelled or self._unwithdrawn:
+            await self._runner.wait_published()  # the old claims must go before their source is trusted
+            self._unwithdrawn = frozenset()
+            self._update_policy()
+        await operator_sources.declare(store, written=written - waiting - {make.PROGRAM}, labelled=labelled)
+        return not waiting
 
     def _labels_changed(self) -> None:
         self._trust()

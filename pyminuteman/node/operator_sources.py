@@ -6,7 +6,8 @@ A claim carries no more than the name of its source, and a node need not have th
    the writer's claims do. It also outlives the source, which another node may still have.
 2. A node that reads a source which others can write, such as Docker, has the own entry ``label-source/NAME``. That overrules
    the flag, so a name that is stale, or is used for both kinds, gives labels no rights.
-3. Nodes of 0.2.0 know only the flag, so it is also removed while such an entry exists.
+3. A dead node's claims outlast its entries, so it sets a flag of the same name too, until it no longer has that source.
+4. Nodes of 0.2.0 know only the first flag, so that is removed while it is overruled.
 """
 
 from __future__ import annotations
@@ -21,42 +22,52 @@ PREFIX: Final = "operator-source/"
 LABELLED: Final = "label-source/"
 
 
-async def mark_labelled(store: Store, names: Collection[str]) -> bool:
-    """Record that operators do not write these sources of this node, and return whether others are still marked so.
+async def mark_labelled(store: Store, names: Collection[str]) -> None:
+    """Record that operators do not write these sources of this node.
 
     It does not wait for the store to be ready, since a node publishes its claims without that too. Raises StoreError.
     """
-    entries = {LABELLED + name: b"" for name in names}
-    if entries:
-        await store.change_own(entries)
-    return bool(_own_keys(store) - entries.keys())
+    if names:
+        await store.change_own({LABELLED + name: b"" for name in names})
 
 
 async def declare(store: Store, *, written: Collection[str], labelled: Collection[str]) -> None:
     """Set the flags of this node's sources, and remove the marks of those that it no longer has. Raises StoreError."""
     await store.wait_ready()
-    for key in _own_keys(store) - {LABELLED + name for name in labelled}:
-        await store.delete_own(key)
+    for name in marked_here(store).difference(labelled):
+        await _set_flag(store, LABELLED + name, is_set=False)  # another node that has such a source sets it again
+        await store.delete_own(LABELLED + name)
+    for name in labelled:
+        await _set_flag(store, LABELLED + name, is_set=True)
     overruled = readers_of_labels(store)
     for name in (*written, *labelled):
-        key, is_written = SharedKey.flag(PREFIX + name), name not in overruled
-        if bool(store.read(key)) != is_written:
-            await store.update(key, Enable() if is_written else Remove())
+        await _set_flag(store, PREFIX + name, is_set=name not in overruled)
 
 
-def _own_keys(store: Store) -> set[str]:
-    return {entry.key for entry in store.entries(LABELLED) if entry.owner == store.me}
+async def _set_flag(store: Store, name: str, *, is_set: bool) -> None:
+    key = SharedKey.flag(name)
+    if bool(store.read(key)) != is_set:
+        await store.update(key, Enable() if is_set else Remove())
 
 
-def readers_of_labels(store: Store) -> dict[str, NodeId]:
-    """The names of the sources that operators do not write, each with a node that says so."""
-    return {entry.key.removeprefix(LABELLED): entry.owner for entry in store.entries(LABELLED)}
+def _flagged(store: Store, prefix: str) -> set[str]:
+    return {key.name.removeprefix(prefix) for key, value in store.shared(prefix).items() if value is True}
+
+
+def marked_here(store: Store) -> set[str]:
+    """The names that this node has marked, perhaps before its restart."""
+    return {entry.key.removeprefix(LABELLED) for entry in store.entries(LABELLED) if entry.owner == store.me}
+
+
+def readers_of_labels(store: Store) -> dict[str, NodeId | None]:
+    """The names of the sources that operators do not write, each with a node that says so, or None if that has gone."""
+    readers: dict[str, NodeId | None] = dict.fromkeys(_flagged(store, LABELLED))
+    return readers | {entry.key.removeprefix(LABELLED): entry.owner for entry in store.entries(LABELLED)}
 
 
 def trusted(store: Store) -> frozenset[str]:
     """The names of the sources that only operators write."""
-    flagged = {key.name.removeprefix(PREFIX) for key, value in store.shared(PREFIX).items() if value is True}
-    return frozenset(flagged - readers_of_labels(store).keys())
+    return frozenset(_flagged(store, PREFIX) - readers_of_labels(store).keys())
 
 
 async def follow(store: Store, prefix: str, changed: Callable[[], object]) -> None:

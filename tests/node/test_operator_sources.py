@@ -75,6 +75,30 @@ async def test_a_vip_pushed_on_one_host_is_accepted_by_all_that_have_no_rules(tm
         assert "Rules replace the default" in await texts(c, "refused")
 
 
+async def test_labels_gain_nothing_when_their_source_changes_its_kind(tmp_path: Path, labels: str) -> None:
+    async with daemon(tmp_path / "c") as c:
+        async with daemon(tmp_path / "b", labels, c):
+            await until_async(lambda: refused(c))
+        async with daemon(tmp_path / "b", PUSH, c) as b:
+            await b.runner.wait_applied()
+            await b.runner.wait_applied()
+            assert operator_sources.trusted(b.runner.store) == {"files"}
+            b.commands.push("apps", SourceState((WEB,)))
+            await until_async(lambda: accepted(c) == {str(WEB.key)})
+
+
+async def test_labels_gain_nothing_when_their_node_has_gone(tmp_path: Path, labels: str) -> None:
+    async with daemon(tmp_path / "a", PUSH) as a:
+        store = a.runner.store
+        async with daemon(tmp_path / "b", labels, a) as b:
+            await until_async(lambda: store.read(SharedKey.flag("label-source/apps")))
+            await b.runner.store.leave()
+        await until_async(lambda: not store.entries("label-source/"))
+        await operator_sources.declare(store, written=["apps"], labelled=[])
+        assert operator_sources.trusted(store) == set()
+        assert "Rename this source" in await texts(a, "settings")
+
+
 async def test_labels_gain_nothing_from_a_flag_of_the_same_name(tmp_path: Path, labels: str) -> None:
     async with daemon(tmp_path / "c") as c:
         async with daemon(tmp_path / "b", labels, c):
