@@ -17,6 +17,7 @@ from pyminuteman.kv.persistence import StoreDatabase
 from pyminuteman.membership import Key, Keyring, codec, load_key_file
 from pyminuteman.membership.messages import Peer, Probe
 from pyminuteman.membership.state_directory import StateDirectory
+from pyminuteman.node.saved_pushes import read_push
 
 SAMPLES = Path(__file__).parent / "data/formats"
 A, B, C = (NodeId(letter * 16) for letter in (b"A", b"B", b"C"))
@@ -62,6 +63,12 @@ def test_ledger_1_keeps_its_services(tmp_path: Path) -> None:
 def test_host_journal_1_keeps_what_to_undo(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text((SAMPLES / "host-journal-1" / FILE_NAME).read_text().replace("BOOT", boot_id()))
     assert Journal(tmp_path).recall("namespace", "sysctls") == {"net.ipv4.vs.conntrack": "0"}
+
+
+def test_pushed_1_keeps_its_vips_with_their_checks() -> None:
+    serial, state = read_push(SAMPLES / "pushed-1/pushed-deploy.json")
+    (vip,) = state.vips
+    assert (serial, str(vip.key), vip.settings.check.path) == (7, "tcp://11.0.0.1:80", "/health?token=sample")
 
 
 def test_key_file_1_keeps_its_keys_in_order(tmp_path: Path) -> None:

@@ -51,6 +51,7 @@ async def run(
                     parts.api(),
                     plain_config=lambda: plain(parts.configurator.config),
                     pushed_sources=parts.commands.pushed_sources,
+                    save_push=parts.pushes.save,
                     reload=reloader.reload,
                 )
                 async with serving(api, config.api, reloader):

@@ -80,6 +80,7 @@ class Reloader:
                 raise
             reloaded = self._apply(pending, keys)
             await configurator.finish()
+            await self.parts.pushes.prune()
             return reloaded
 
     def _read(self) -> _PendingReload:

@@ -15,7 +15,8 @@ from pathlib import Path
 from struct import error as StructError  # noqa: N812 - it is a class
 from typing import Final
 
-from pyminuteman._system.whole_file import set_aside, write_whole
+from pyminuteman._system.state_files import newest, read_state, write_state
+from pyminuteman._system.whole_file import set_aside
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import ServiceKey
@@ -80,8 +81,7 @@ class Adoptions:
     def _read(self, path: Path) -> None:
         risk = 'adopted services may be masqueraded now; host.masquerade = "none" prevents that'
         try:
-            with path.open("rb") as file:
-                plain = json.loads(file.read(_MAX_BYTES))
+            plain = json.loads(read_state(path, _MAX_BYTES))
             if plain["version"] != _VERSION:
                 raise ValueError(f"version {plain['version']!r:.20} is not {_VERSION}")
             self._undecided, self._direct = (
@@ -93,7 +93,7 @@ class Adoptions:
         except OSError as error:
             self._unread = f"{path} cannot be read ({error.strerror}); {risk}"
         except (ValueError, TypeError, KeyError, RecursionError, StructError) as error:
-            self._unread = f"{path} is damaged ({type(error).__name__}: {error}); {set_aside(path)}; {risk}"
+            self._unread = f"{path} is damaged ({type(error).__name__}: {error}); {set_aside(newest(path))}; {risk}"
 
     def _write(self, undecided: frozenset[ServiceKey], direct: frozenset[ServiceKey]) -> None:
         is_same = (undecided, direct) == (self._undecided, self._direct)
@@ -104,7 +104,7 @@ class Adoptions:
             name: sorted(key.packed.hex() for key in keys) for name, keys in (("undecided", undecided), ("direct", direct))
         }
         try:
-            write_whole(self._path, json.dumps({"version": _VERSION, **lists}).encode())
+            write_state(self._path, json.dumps({"version": _VERSION, **lists}).encode())
         except OSError as error:
             self._unwritten = f"{self._path} cannot be written ({error.strerror}); a restart would masquerade adopted services"
         else:

@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from pyminuteman._system.whole_file import write_whole
+from pyminuteman._system.state_files import newest, read_state, write_state
 from pyminuteman.host.boot import boot_id
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import keep_owner, name_of
@@ -110,7 +110,7 @@ class Journal:
 
     def _refresh(self) -> None:
         """Reload the file: doctor and the daemon may both write it."""
-        if self.path is not None and os.path.lexists(self.path):
+        if self.path is not None and os.path.lexists(newest(self.path)):
             self.problem = ""
             stored = self._read(looking=False)
             self._changes = self._changes if self.problem else stored
@@ -119,8 +119,7 @@ class Journal:
         if self.path is None:
             return {}
         try:
-            with open(self.path, "rb", opener=_open_nonblocking) as file:
-                return self._parse(json.loads(file.read(_SIZE_MAX)))
+            return self._parse(json.loads(read_state(self.path, _SIZE_MAX)))
         except FileNotFoundError:
             return {}
         except PermissionError as error:
@@ -158,7 +157,8 @@ class Journal:
     def _set_aside(self) -> str:
         assert self.path is not None  # there was a file
         try:
-            self.path.replace(self.path.with_name(_ASIDE))
+            path = newest(self.path)
+            path.replace(path.with_name(_ASIDE))
         except OSError as error:
             self.path = None
             return f"it cannot be set aside either ({error.strerror}), so changes are remembered until this process ends"
@@ -173,7 +173,7 @@ class Journal:
             "changes": {key: steps for key, steps in self._changes.items() if steps},
         }
         try:
-            write_whole(self.path, json.dumps(document, indent=1, sort_keys=True).encode(), hand_over=keep_owner)
+            write_state(self.path, json.dumps(document, indent=1, sort_keys=True).encode(), hand_over=keep_owner)
         except OSError as error:
             hint = "create the state directory, and let this user write to it"
             raise HostSetupError("journal", f"{self.path} cannot be written: {error.strerror}", hint) from error
@@ -192,11 +192,6 @@ def check_journal(directory: Path) -> Finding:
         )
         return Finding(identity, Severity.INFO, what, _WHY, "remove it when it is no longer needed")
     return Finding(identity, Severity.OK, "set-up changes can be undone", _WHY)
-
-
-def _open_nonblocking(path: str, flags: int) -> int:
-    # Opening a FIFO would block otherwise.
-    return os.open(path, flags | os.O_NONBLOCK)
 
 
 def _boot_id_if_known() -> str:

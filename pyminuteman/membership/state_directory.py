@@ -20,7 +20,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
 from pyminuteman._system.forks import close_on_fork
-from pyminuteman._system.whole_file import set_aside, write_whole
+from pyminuteman._system.state_files import newest, read_state, spare_of, write_state
+from pyminuteman._system.whole_file import set_aside
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.errors import HostNotReady
 from pyminuteman.membership.messages import Peer
@@ -31,6 +32,8 @@ _EPOCH_MAX: Final = 1 << 62
 _MEMBERS_MAX: Final = 1000
 """More known members than this do not help to find the cluster again."""
 _FILE_MAX_BYTES: Final = 1 << 20
+_LOCK: Final = "minuteman.lock"
+_DISK_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS})
 
 
 class Identity(NamedTuple):
@@ -55,8 +58,7 @@ class StateDirectory:
         """A failed write does not raise. It is counted here, and the first of consecutive failures is logged."""
         self._failing = False
         try:
-            path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._lock = _open_lock(path / "minuteman.lock")
+            self._lock = _lock_of(path)
         except OSError as error:
             raise HostNotReady(path, "", f"cannot be used as the state directory: {error.strerror}") from error
         try:
@@ -110,8 +112,7 @@ class StateDirectory:
     def _read(self, name: str, parse: Any) -> Any:
         path = self._path / name
         try:
-            with path.open("rb") as file:
-                text = file.read(_FILE_MAX_BYTES + 1)
+            text = read_state(path, _FILE_MAX_BYTES + 1)
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -122,14 +123,15 @@ class StateDirectory:
                 raise ValueError("too large")
             return parse(json.loads(text))
         except (ValueError, TypeError, KeyError, RecursionError) as error:
-            aside = set_aside(path)
+            aside = set_aside(newest(path))
             _log.warning("%s is damaged (%s: %s); %s, and going on without it", path, type(error).__name__, error, aside)
             return None
 
     def _write(self, name: str, content: dict[str, Any]) -> None:
         path = self._path / name
         try:
-            write_whole(path, json.dumps(content).encode() + b"\n")
+            if write_state(path, json.dumps(content).encode() + b"\n") is not None:
+                self.write_failures += 1  # the owner of the spare directory reports it
         except OSError as error:
             self.write_failures += 1
             if not self._failing:
@@ -139,11 +141,23 @@ class StateDirectory:
         self._failing = False
 
 
+def _lock_of(directory: Path) -> int:
+    """Make the directory, and open its lock. If the disk refuses, the lock is in the spare directory until a reboot."""
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return _open_lock(newest(directory / _LOCK))
+    except OSError as error:
+        spare = spare_of(directory)
+        if spare is None or error.errno not in _DISK_ERRORS:
+            raise
+        return _open_lock(spare / _LOCK)
+
+
 def _open_lock(path: Path) -> int:
     try:
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     except OSError as error:
-        if error.errno != errno.EROFS:
+        if error.errno != errno.EROFS or not path.exists():
             raise
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)  # a read-only file can still be locked
 

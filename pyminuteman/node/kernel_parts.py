@@ -7,9 +7,11 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import Final
 
 import trio
 
+from pyminuteman._system.state_files import newest
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.event_log import Emit
@@ -26,6 +28,14 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable, Scope, TableBackend
 from pyminuteman.vips.desired import DesiredState
 
+_LEDGERS: Final = "namespaces"
+
+
+def state_directories(config: Configuration) -> list[Path]:
+    """The state directory, and those in it that the node writes to."""
+    directory = config.node.state_directory
+    return [directory] if config.namespaces.directory is None else [directory, directory / _LEDGERS]
+
 
 def host_settings(config: Configuration) -> HostSettings:
     """The settings for host set-up. Whether the host routes for others is left to its administrator."""
@@ -36,7 +46,7 @@ def namespaces(config: Configuration, emit: Emit, prober: Prober) -> Namespaces 
     """Build the manager of other network namespaces; None if none are configured."""
     if config.namespaces.directory is None:
         return None
-    ledgers = config.node.state_directory / "namespaces"
+    ledgers = config.node.state_directory / _LEDGERS
     return Namespaces(
         config.namespaces.directory, make=partial(_manage_namespace, config, emit, prober), ledgers=ledgers, emit=emit
     )
@@ -73,7 +83,7 @@ def own_ports(config: Configuration, emit: Emit, kernel: TableBackend | None = N
     ledger = config.node.state_directory / "own-ports.json"
     config = replace(config, ipvs=replace(config.ipvs, scope=scope, adopt="no", max_loss_percent=100.0))
     return OwnPorts(
-        reconciler(config, emit=emit, name="own ports", ledger=ledger, kernel=kernel), has_leftovers=ledger.exists()
+        reconciler(config, emit=emit, name="own ports", ledger=ledger, kernel=kernel), has_leftovers=newest(ledger).exists()
     )
 
 

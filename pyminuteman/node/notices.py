@@ -9,6 +9,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman._system.local_addresses import is_own
+from pyminuteman._system.state_files import spare_of
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import WILDCARDS, HostPort
 from pyminuteman.controller.dns import NameServer
@@ -58,7 +59,12 @@ class Notices:
         if self._journal is not None and self._journal.problem:
             yield "state", self._journal.problem
         now = trio.current_time()
-        yield from (problem for name, problem in _COUNTED.items() if now - self._counts[name][1] < _RECENT_SECONDS)
+        for name, (kind, text) in _COUNTED.items():
+            if now - self._counts[name][1] >= _RECENT_SECONDS:
+                continue
+            if kind == "state" and spare_of(self._configurator.config.node.state_directory) is not None:
+                continue  # the files in the spare directory are reported, for exactly as long as they are there
+            yield kind, text
 
     async def run(self) -> NoReturn:
         """Note when the counters grow, until cancelled."""

@@ -8,6 +8,7 @@ import tarfile
 
 import pytest
 
+from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.kernel.test_daemon_cluster import document, minuteman
@@ -53,10 +54,15 @@ def test_no_output_has_a_secret(tmp_path) -> None:
         cluster.say(0, document(cluster, 0))
         cluster.start([0])
 
+        cluster.wait_until(lambda: cluster.ask(0, "/v1/status"), "it answers")
+        pushed = {"listen": "tcp://11.0.2.1:80", "backend": [{"address": cluster.address(0)}], "check": f"http:/?{MARK}"}
+        with DaemonClient(cluster.socket(0)) as client:
+            client.push("p", {"vip": [pushed]})
+
         def failing():
             return sum(bool(vip["failed_open"]) for vip in cluster.ask(0, "/v1/backends")["vips"])
 
-        cluster.wait_until(lambda: failing() == len(VALID) + 1, "every check has failed", 120)
+        cluster.wait_until(lambda: failing() == len(VALID) + 2, "every check has failed", 120)
         config.write_text(config.read_text() + f"health.check = {INVALID[2]}\n".replace("MARK", MARK))
         with pytest.raises(DaemonError) as refusal:
             cluster.post(0, "/v1/reload")

@@ -10,7 +10,7 @@ from itertools import chain, islice
 from typing import Final
 
 from pyminuteman.api import schema
-from pyminuteman.api.problems import cluster, node, vips
+from pyminuteman.api.problems import checks, cluster, node, vips
 from pyminuteman.api.problems.node import KERNEL_STATES as KERNEL_STATES
 from pyminuteman.api.problems.node import kernel_state as kernel_state
 from pyminuteman.api.problems.node import source_state as source_state
@@ -28,6 +28,7 @@ def problems(observation: Observation) -> list[schema.Problem]:
         node.of_parts,
         vips.of_claims,
         vips.of_backends,
+        checks.of_kept_claims,
         cluster.of_members,
         cluster.of_absent_checks,
     )

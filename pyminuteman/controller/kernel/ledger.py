@@ -3,7 +3,7 @@
 1. A service is recorded before it is created and struck after it is removed, so ownership survives a crash.
 2. A ledger from another boot owns nothing. It only tells that a service which somebody has restored was ours before.
 3. A damaged ledger is renamed and reported (:attr:`Ledger.problem`); ownership is then uncertain until the process ends.
-4. While it cannot be written (a full disk), no service is added; existing ones are still maintained.
+4. While neither the disk nor a spare directory takes it, no service is added; existing ones are still maintained.
 5. It also keeps notes for :mod:`~pyminuteman.controller.kernel.consent`, and the DNS names of the services, which
    a kept service needs after a restart. Earlier releases ignore the notes, and write none.
 """
@@ -17,7 +17,8 @@ from pathlib import Path
 from struct import error as StructError  # noqa: N812 - it is a class
 from typing import Any, Final
 
-from pyminuteman._system.whole_file import set_aside, write_whole
+from pyminuteman._system.state_files import newest, read_state, write_state
+from pyminuteman._system.whole_file import set_aside
 from pyminuteman.controller.kernel.intentions import Author
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.boot import boot_id as boot_id
@@ -120,8 +121,7 @@ class Ledger:
 
     def _read(self, path: Path) -> frozenset[ServiceKey]:
         try:
-            with path.open("rb") as file:
-                plain: Any = json.loads(file.read(_MAX_BYTES))
+            plain: Any = json.loads(read_state(path, _MAX_BYTES))
             if plain["version"] != _VERSION:
                 raise ValueError(f"version {plain['version']!r:.20} is not {_VERSION}")
             if plain["boot"] == self._boot:
@@ -134,7 +134,7 @@ class Ledger:
         except OSError as error:
             self.problem = f"{path} cannot be read ({error.strerror}); {_UNKNOWN}"
         except (ValueError, TypeError, KeyError, RecursionError, StructError) as error:
-            self.problem = f"{path} is damaged ({type(error).__name__}: {error}); {set_aside(path)}; {_UNKNOWN}"
+            self.problem = f"{path} is damaged ({type(error).__name__}: {error}); {set_aside(newest(path))}; {_UNKNOWN}"
         return frozenset()
 
     def _read_notes(self, plain: Any) -> None:
@@ -157,6 +157,6 @@ class Ledger:
         if self.names:
             plain["names"] = {name: {"addresses": one.addresses, "ports": one.ports} for name, one in self.names.items()}
         try:
-            write_whole(path, json.dumps(plain).encode())
+            write_state(path, json.dumps(plain).encode())
         except OSError as error:
             raise LedgerError(f"{path} cannot be written: {error.strerror}; no service is added until it can be") from None

@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -22,6 +23,7 @@ from typing import Final, Protocol
 
 import trio
 
+from pyminuteman._system.state_files import remove_state, spare_of
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.kernel.reconciler import Reconciler
@@ -144,8 +146,9 @@ class Namespaces:
         if problem:
             return Look(problems={DIRECTORY: problem})
         scan = look(self._directory, known, self._max_namespaces)
-        try:
+        with suppress(OSError):  # a ledger that cannot be written is reported
             self._ledgers.mkdir(mode=0o700, exist_ok=True)
+        try:
             self._forget({*known.values(), *(entry.identity for entry in scan.entries.values())}, now)
         except OSError as error:
             _log.warning("%s cannot be cleaned up: %s", self._ledgers, error.strerror)
@@ -153,11 +156,12 @@ class Namespaces:
 
     def _forget(self, used: set[int], now: float) -> None:
         prefixes = {f"{identity}." for identity in used}  # also matches damaged ledgers that were set aside
-        names = [path.name for path in self._ledgers.iterdir()]
+        directories = filter(None, (self._ledgers, spare_of(self._ledgers)))
+        names = [path.name for directory in directories for path in directory.glob("*")]
         self._unused = {name: self._unused.get(name, now) for name in names if name[: name.find(".") + 1] not in prefixes}
         for name, since in self._unused.items():
             if now - since >= self._forget_seconds:
-                (self._ledgers / name).unlink(missing_ok=True)
+                remove_state(self._ledgers / name)
 
     # Acting on a scan
 
