@@ -4,8 +4,8 @@ Run it as root on each host, with the host's own address and those of some other
 
     python examples/daemon_from_parts.py /etc/app/cluster.key 10.0.0.5 10.0.0.6 10.0.0.7
 
-It does not prepare the host, so first run ``minuteman doctor --fix`` and ``ip address add 198.19.0.1/32 dev lo``. It has no
-health checks either: it notices a dead host, but not a dead server on a live one. ``thin_daemon.py`` does both, with a whole
+It does not prepare the host, so first run ``minuteman doctor --fix`` and ``ip address add 198.19.0.1/32 dev minuteman``. It has
+no health checks either: it notices a dead host, but not a dead server on a live one. ``thin_daemon.py`` does both, with a whole
 node.
 """
 

@@ -169,8 +169,8 @@ class HostSetup:
     def masquerade_unlisted(self) -> bool:
         """Masquerade every connection that IPVS forwards, now or later, on a host without a daemon.
 
-        Existing services whose address is not on our device are foreign and exempt. The daemon's first :meth:`before_ipvs` ends
-        this mode.
+        Existing services whose address is not on our device are foreign and exempt, unless that address is in 198.18.0.0/15
+        and on no device yet. The daemon's first :meth:`before_ipvs` ends this mode.
 
         Returns:
             Whether anything had to be done.

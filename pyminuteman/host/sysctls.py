@@ -220,6 +220,8 @@ class SysctlStep:
         if setting.suits(value):
             return Finding(identity, Severity.OK, f"{setting.name} is {value}", setting.why)
         fix = how_to_set({**self._prerequisites(), setting.name: setting.value})
+        if setting.severity is Severity.INFO:  # nothing is known to need it, so there is nothing to fix
+            return Finding(identity, Severity.INFO, f"{setting.name} is {value}", f"{setting.why}. If you need it: {fix}")
         return Finding(identity, setting.severity, f"{setting.name} is {value}", setting.why, fix, fixable=setting.is_written)
 
     def apply(self) -> None:

@@ -156,10 +156,27 @@ def test_vips_without_a_daemon(doctor: Doctor) -> None:
     assert (found["severity"], "12.0.0.1 are" in found["what"]) == ("info", True)  # others'
 
 
+def test_a_service_that_still_lacks_its_address_is_foreign_only_outside_the_usual_range(doctor: Doctor) -> None:
+    ip("addr add 198.19.0.2/32 dev lo")
+    ipvsadm("-R", stdin="".join(f"-A -t {address}:80 -s rr\n" for address in ("198.19.0.1", "198.19.0.2", "12.0.0.1")))
+    doctor("--fix")
+    assert "connections to 12.0.0.1, 198.19.0.2 are not masqueraded" in doctor.findings()["host.masquerade"]["what"]
+
+
+def test_a_port_that_is_taken_needs_a_fix_only_without_a_daemon(doctor: Doctor) -> None:
+    doctor.state.mkdir(mode=0o700)
+    with socket.create_server(("127.0.0.1", 61420)), socket.socket(socket.AF_UNIX) as daemon:
+        assert doctor.findings("--bind", "127.0.0.1")["gossip.port"]["fix"]
+        daemon.bind(str(doctor.state / "api.sock"))
+        daemon.listen()
+        assert not doctor.findings("--bind", "127.0.0.1")["gossip.port"]["fix"]
+
+
 def test_forwarding_is_written_only_when_that_is_asked_for(doctor: Doctor) -> None:
     write_sysctl("net.ipv4.ip_forward", "0")
     doctor("--fix", expect=0)
     assert doctor.findings()["sysctl.net.ipv4.ip_forward"]["severity"] == "info"
+    assert "ip_forward" not in doctor().stdout, "nothing is known to need it"
     assert doctor.findings("--forward")["sysctl.net.ipv4.ip_forward"]["fixable"]
     doctor("--fix", "--forward", expect=0)
     assert read_sysctl("net.ipv4.ip_forward") == "1"

@@ -127,6 +127,16 @@ def test_masquerading_of_an_address_that_is_not_on_our_device(own_host: TracedHo
     own_host.assert_fixed(4, CONTAINER, "masquerading")
 
 
+@versions
+def test_a_backend_on_this_host_needs_the_address_of_its_vip(own_host: TracedHost, version: int) -> None:
+    host = own_host
+    host.serve(HOST, version, PORT)
+    host.type(f"ipvsadm -d -t {PLACES[version]} -r {host.backend(version)}")
+    host.type(f"ipvsadm -a -t {PLACES[version]} -r {host.backend(version, HOST)} -m")
+    host.type(f"ip address flush dev minuteman to {VIPS[version]}; ip -{version} route replace default dev eth0")
+    assert "dev minuteman" in host.assert_fixed(version, HOST, "address")["fix"]
+
+
 def test_ipvs_lacks_the_service_or_a_backend(host: TracedHost) -> None:
     assert steps(host.trace("11.0.0.1:81")) == [("vip", "lost", "ipvs")]
     host.type(f"ipvsadm -e -t {PLACES[4]} -r {host.backend(4)} -m -w 0")

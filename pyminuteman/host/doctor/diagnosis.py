@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from pyminuteman._system.lookup import addresses_of
@@ -159,15 +159,24 @@ def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Itera
         yield "files.api_socket", lambda: [check_api_socket(api_socket)]
     if options.bind is not None:
         bind = options.bind
-        yield "gossip.port", lambda: [check_gossip_port(bind)]
+        yield "gossip.port", lambda: [_beside_daemon(check_gossip_port(bind), options)]
     if options.api_tcp is not None:
         api_tcp = options.api_tcp
-        yield "api.port", lambda: [check_api_port(api_tcp)]
+        yield "api.port", lambda: [_beside_daemon(check_api_port(api_tcp), options)]
     if options.dns_bind is not None:
         dns_bind = options.dns_bind
-        yield "dns.port", lambda: [check_dns_port(dns_bind)]
+        yield "dns.port", lambda: [_beside_daemon(check_dns_port(dns_bind), options)]
     yield "gossip", lambda: _contacts(options)
     yield "clock.synchronised", lambda: [check_synchronised()]
+
+
+def _beside_daemon(port: Finding, options: HostCheckOptions) -> Finding:
+    """A port that is taken needs no fix while the daemon runs. Its status reports a port that it could not get."""
+    if port.severity is not Severity.INFO:
+        return port
+    if options.api_socket is None or options.is_alone():
+        return port
+    return replace(port, fix="")
 
 
 def _host(options: HostCheckOptions) -> Iterator[Finding]:

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from ipaddress import IPv4Network, ip_address
 from typing import Final
 
+from pyminuteman._system.local_addresses import is_own
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import EngineName, VIPFirewall, choose
 from pyminuteman.host.filter.sets import NOTHING, Listed, Parts, Port
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.journal import Journal, namespace_id
+from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavailableError, Scope, Snapshot
 
 _WHY: Final = {
@@ -23,6 +26,8 @@ _WHY: Final = {
     ),
     "clamp": "without the MSS clamp, large answers hang if a backend has a larger MTU than this host",
 }
+_USUAL_VIPS: Final = IPv4Network("198.18.0.0/15")
+"""Our default range. It is reserved for benchmarks (RFC 2544), so another balancer hardly serves it."""
 _TOOLS: Final[tuple[EngineName, ...]] = ("nft", "iptables")
 
 
@@ -92,13 +97,21 @@ class FirewallStep:
     def masquerade_unlisted(self, ours: frozenset[str]) -> bool:
         """Masquerade all that IPVS forwards, for a host without a daemon; return whether anything changed.
 
-        Services that exist at the first call are exempt as foreign, unless they are already listed or in ``ours``.
+        Services that exist at the first call are exempt as foreign, unless they are listed, in ``ours``, or about to be.
         An address stops being exempt when a later call has it in ``ours``.
         """
         current = self.firewall.engine.read(self.parts) or NOTHING
-        others = _unmasqueraded(current, self._netns) if current.all_but is None else current.all_but
+        others = current.all_but
+        if others is None:
+            others = frozenset(address for address in _unmasqueraded(current, self._netns) if not self._awaits_us(address))
         self._remember()
         return self.firewall.audit(replace(current, all_but=others - ours))
+
+    def _awaits_us(self, address: str) -> bool:
+        """Whether a service seems to be ours, written before the device existed that its address is meant for."""
+        if ip_address(address) not in _USUAL_VIPS:  # a standby of keepalived has services without their addresses, too
+            return False
+        return not in_namespace(self._netns, lambda: is_own(address))
 
     def unmasqueraded(self) -> frozenset[str]:
         """Addresses of IPVS NAT services that no rule masquerades: their backends need a route back through this host."""

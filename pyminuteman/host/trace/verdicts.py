@@ -165,10 +165,7 @@ class _Judge:
         is_own = station.device_to(vip) == LOOPBACK
         # IPVS takes a local client's packet for any address that has a route, and others' only for its own addresses.
         if not is_own and (station is not self.attempt.way[0] or station.route_to(vip) is None):
-            device = DEVICE if station.link(DEVICE) else LOOPBACK
-            flags = " nodad preferred_lft 0" if ":" in vip else ""
-            line = f"ip address add {vip}/{ip_address(vip).max_prefixlen} dev {device}{flags}"
-            return Verdict(Step.ADDRESS, f"{vip} is not an address of {station.name}", station.command(line))
+            return self._no_address(station)
         packets = self._legs(station).to_ipvs
         if verdict := self._dropped(station, packets, only_proved=True):
             return verdict
@@ -179,6 +176,13 @@ class _Judge:
             return verdict
         what = "IPVS chose no backend: a NAT rule took the packet first, or the backends have reached their connection limits"
         return Verdict(Step.IPVS, what, "minuteman doctor")
+
+    def _no_address(self, station: Station) -> Verdict:
+        vip = self.attempt.target.address
+        device = DEVICE if station.link(DEVICE) else LOOPBACK
+        flags = " nodad preferred_lft 0" if ":" in vip else ""
+        line = f"ip address add {vip}/{ip_address(vip).max_prefixlen} dev {device}{flags}"
+        return Verdict(Step.ADDRESS, f"{vip} is not an address of {station.name}", station.command(line))
 
     def _wrong_device(self, station: Station) -> Verdict | None:
         """The way back to the client is not the way that its packet came."""
@@ -229,6 +233,9 @@ class _Judge:
             return verdict
         replies = self.attempt.replies(station, leaving=True)
         if self.is_silent and not any(reply.is_reset for reply in replies):
+            # IPVS balances a local client without the address, but cannot hand it the reply of a local server.
+            if station is self.attempt.balancer and station.device_to(self.attempt.target.address) != LOOPBACK:
+                return self._no_address(station)
             if replies:
                 return self._way_back(way)
             if self.attempt.protocol == "tcp" and (verdict := self._dropped(station, [*to_server, *back])):
