@@ -28,6 +28,7 @@ Dashboard: `contrib/grafana/minuteman.json`. Alert rules: `contrib/prometheus/mi
 an objective for `minuteman_programming_duration_seconds`.
 
 - Counters start at zero with the daemon; those of traffic with the kernel's row.
+- The rows of a removed VIP or backend go when it has left the kernel's table.
 - `service` is a named VIP's DNS name and port (`foo.marathon:80`), else `tcp://198.18.0.1:80`.
 - The other labels of traffic are those of node_exporter's `node_ipvs_*`, so both can be joined.
 - Each backend has eight rows: 10,000 backends behind 1,000 services make 85,000 lines (16 MB). `api.metrics_labels` without

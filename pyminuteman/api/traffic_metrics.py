@@ -15,7 +15,7 @@ from pyminuteman.controller.outcomes import Latency, Outcome
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import Destination, DestinationStatistics, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
 
 _ROWS_AT_ONCE: Final = 256
@@ -179,19 +179,33 @@ def _outcomes(observation: Observation, vips: Mapping[ServiceKey, VIPKey]) -> It
     rows: dict[str, _Numbers] = {}
     latencies: dict[str, Histogram | Latency] = {}
     names: dict[ServiceKey, str] = {}
+    backends: dict[ServiceKey, set[BackendKey]] = {}
     for at, ((service, backend), outcome) in enumerate(observation.outcomes.items()):
         if not at % _ROWS_AT_ONCE:
             yield b""
+        # The counts outlast a removal, as the kernel's list of connections does.
+        if service not in vips and service not in observation.statistics:
+            continue
         if service not in names:
             names[service] = _service_name(service, vips)
-        head = labelled({"service": names[service]})[:-1]
-        _add(rows, f'{head},backend="{backend}"}}', tuple([metric.value(outcome) for metric in OUTCOMES]))
-        latency = LATENCY.value(outcome)
+            backends[service] = _present_backends(observation, service, vips.get(service))
+        if backend in backends[service]:
+            head = labelled({"service": names[service]})[:-1]
+            _add(rows, f'{head},backend="{backend}"}}', tuple([metric.value(outcome) for metric in OUTCOMES]))
+        latency = LATENCY.value(outcome)  # of a removed backend too, or the service's histogram would seem to be reset
         if latency is not None:
             before = latencies.get(names[service])
             latencies[names[service]] = latency if before is None else _joined(before, latency)
     yield from _families(OUTCOMES, rows)
     yield from histogram(LATENCY.name, LATENCY.text, [({"service": name}, buckets) for name, buckets in latencies.items()])
+
+
+def _present_backends(observation: Observation, service: ServiceKey, vip: VIPKey | None) -> set[BackendKey]:
+    """Those that a source lists, even if they are out, and those that the kernel still has, such as draining ones."""
+    listed = () if vip is None else observation.desired.resolutions[vip].vip.backends
+    in_kernel = observation.statistics[service].destinations if service in observation.statistics else ()
+    keys = {key for backend in listed for key in (backend.key, backend.local) if key is not None}
+    return keys | {BackendKey(row.address, row.port) for row in in_kernel}
 
 
 def _add(rows: dict[str, _Numbers], text: str, numbers: _Numbers) -> None:

@@ -41,7 +41,7 @@ from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.kv import open_store
 from pyminuteman.membership import open_membership
 from pyminuteman.sources.base import SourceState, SourceStatus
-from tests.api.double import Double, observation, unix_api
+from tests.api.double import WEB, Double, observation, unix_api
 from tests.support.patience import PATIENT_CONFIG
 from tests.support.tools import tool
 
@@ -126,11 +126,24 @@ def test_histograms_are_cumulated() -> None:
 def test_latencies_of_backends_are_joined_by_service() -> None:
     seen = observation()
     (key, backend), one = next(iter(seen.outcomes.items()))
-    other = replace(backend, port=1)
-    found = told(outcomes={(key, backend): one, (key, other): one, (key, replace(backend, port=2)): Outcome(1, 0)})
+    second, third = (other.key for other in seen.desired.resolutions[WEB].vip.backends if other.key != backend)
+    found = told(outcomes={(key, backend): one, (key, second): one, (key, third): Outcome(1, 0)})
     samples = {sample.name: sample.value for sample in found["minuteman_connection_latency_seconds"].samples}
     assert samples["minuteman_connection_latency_seconds_count"] == 18
     assert sum(rows(found["minuteman_connections_opened_total"], "backend").values()) == 19
+
+
+def test_the_outcomes_of_a_removed_vip_or_backend_go_when_the_kernel_has_dropped_it() -> None:
+    seen = observation()
+    (key, backend), one = next(iter(seen.outcomes.items()))
+    found = told(outcomes={(key, backend): one, (key, replace(backend, port=1)): one})
+    assert rows(found["minuteman_connections_opened_total"], "backend") == {(str(backend),): 9}
+    samples = {sample.name: sample.value for sample in found["minuteman_connection_latency_seconds"].samples}
+    assert samples["minuteman_connection_latency_seconds_count"] == 18, "a counter of the service must not fall"
+    removed = {"desired": type(seen.desired)(), "judgement": type(seen.judgement)()}
+    assert "minuteman_connections_opened_total" in told(**removed), "it is still draining"
+    labels = [sample.labels for metric in told(**removed, statistics={}).values() for sample in metric.samples]
+    assert [one for one in labels if key.address in str(one) or backend.address in str(one)] == []
 
 
 def test_fewer_labels_make_sums() -> None:
