@@ -14,7 +14,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.health.options import HealthConfig, SourceHealthConfig
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.membership.config import MembershipConfig
-from pyminuteman.plain.fields import Invalid, Place, as_table, get
+from pyminuteman.plain.fields import Invalid, Place, as_table, get, tables
 from pyminuteman.plain.readers import Reader
 from pyminuteman.vips.policy import Policy, Rule
 
@@ -97,7 +97,7 @@ def _build(make: Callable[..., T], kind: str, table: Mapping[str, Any], place: P
 def _rows(table: Mapping[str, Any], name: str, base: Place, max_rows: int) -> Iterator[tuple[Mapping[str, Any], Place]]:
     place: Place = (*base, name)
     kind = ".".join(map(str, place))
-    rows = get(table, name, base, list, [])
+    rows = tables(table, name, base)
     if len(rows) > max_rows:
         raise Invalid(place, f"there are {len(rows)}; the limit is {max_rows}")
     for index, row in enumerate(rows):

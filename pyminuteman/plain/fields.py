@@ -80,6 +80,17 @@ def get(row: Mapping[str, Any], name: str, place: Place, kind: type, default: An
     return parsed
 
 
+def tables(row: Mapping[str, Any], name: str, place: Place) -> list[Any]:
+    """Read an optional list of tables, without checking its elements."""
+    value = row.get(name)
+    if isinstance(value, dict):
+        header = ".".join(part for part in (*place, name) if isinstance(part, str))
+        remedy = f"write [[{header}]] with double brackets, or put the table between [ and ]"
+        raise Invalid((*place, name), f"{name} {short(value)} is not a list: {remedy}")
+    rows: list[Any] = get(row, name, place, list, [])
+    return rows
+
+
 def ip_address(row: Mapping[str, Any], name: str, place: Place, default: Any = _MISSING) -> str:
     """Read an address in canonical form. Any other string is returned for the caller to reject."""
     text: str = get(row, name, place, str, default)

@@ -23,7 +23,7 @@ from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
 from pyminuteman.plain import typed
-from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, place_text, short
+from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, place_text, short, tables
 from pyminuteman.plain.ipvs_words import (
     PROTOCOLS,
     check_port,
@@ -144,7 +144,7 @@ def read_document(document: object, require_files: Callable[[HealthCheck], None]
     version = get(top, "version", (), int, 1)
     if version != 1:
         raise Invalid(("version",), f"version {version} is not supported; this release reads version 1")
-    rows = get(top, "vip", (), list, [])
+    rows = tables(top, "vip", ())
     if len(rows) > VIPS_MAX:
         raise Invalid(("vip",), f"there are {len(rows)} VIPs; a document may have at most {VIPS_MAX}")
     vips: dict[VIPKey, VIP] = {}
@@ -262,7 +262,7 @@ def _key_by_address(listen: str) -> VIPKey:
 
 def _vip(row: Mapping[str, Any], key: VIPKey, place: Place, require_files: Callable[[HealthCheck], None] | None = None) -> VIP:
     settings = _settings(row, key, place, require_files)
-    rows = get(row, "backend", place, list, [])
+    rows = tables(row, "backend", place)
     if len(rows) > BACKENDS_MAX:
         raise Invalid((*place, "backend"), f"there are {len(rows)} backends; a VIP may have at most {BACKENDS_MAX}")
     backends: dict[BackendKey, Backend] = {}

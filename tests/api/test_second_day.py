@@ -110,6 +110,9 @@ async def test_a_host_that_shuts_down_leaves_its_vips_and_the_status_names_what_
         for node in (three, one):
             lines = vip_lines(backends(await seen_by(node)), wide=True)
             assert ["check", '{"kind": "tcp", "rise": 1}'] in [line.split(None, 1) for line in lines]
+        shown = [line.split(None, 1) for line in vip_lines(backends(await seen_by(one)), wide=True)]
+        assert ["check", "as [source.health] or [health] says (syn by default)"] in shown
+        assert ["drain", "as ipvs.drain_seconds says (60 s by default)"] in shown
         assert texts("check", await seen_by(one)) == []
         await announce_shutdown(three.runner.membership, three.runner.store)
         await trio.sleep(0.1)

@@ -311,6 +311,8 @@ WRONG = {
     '[node]\nnmae = "x"': ("line 2 (node.nmae)", "did you mean 'name'"),
     "node = 3": ("line 1 (node)", "expected a table"),
     "source = 3": ("line 1 (source)", "is not a list"),
+    "[source]": ("line 1 (source)", "write [[source]] with double brackets"),
+    "[policy.rule]": ("line 1 (policy.rule)", "write [[policy.rule]] with double brackets"),
     "source = [3]": ("line 1 (source[0])", "expected a table"),
     '[[source]]\nname = "a"': ("line 1 (source[0])", "place is missing"),
     '[[source]]\nplace = "push:"': ("line 1 (source[0])", "name is missing"),

@@ -197,7 +197,7 @@ def test_invalid_vips_are_rejected(row: object, place: str, reason: str) -> None
         ([], "x: it is a list; expected a table"),
         ({"vips": []}, "x: vips: unknown key 'vips'; did you mean 'vip'?"),
         ({"version": 2}, "x: version: version 2 is not supported; this release reads version 1"),
-        ({"vip": {}}, "x: vip: vip {} is not a list"),
+        ({"vip": {}}, "x: vip: vip {} is not a list: write [[vip]] with double brackets, or put the table between [ and ]"),
     ],
 )
 def test_invalid_documents_are_rejected(data: object, reason: str) -> None:

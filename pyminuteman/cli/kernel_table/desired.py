@@ -24,7 +24,7 @@ from pyminuteman.ipvs import (
     TunnelType,
 )
 from pyminuteman.ipvs.validation import U32_MAX
-from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number
+from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, tables
 from pyminuteman.plain.ipvs_words import (
     FORWARD_WORDS,
     FORWARDS,
@@ -124,7 +124,7 @@ def from_plain(data: object) -> DesiredTable:
         raise Invalid(("version",), f"version {table['version']} is not known here; this reads version 1")
     services: dict[Service, tuple[Destination, ...]] = {}
     first: dict[ServiceKey, int] = {}
-    for index, item in enumerate(get(table, "service", (), list, [])):
+    for index, item in enumerate(tables(table, "service", ())):
         place: Place = ("service", index)
         row = as_table(item, place, KEYS["service"])
         service = _service(row, place)
@@ -165,7 +165,7 @@ def _key(row: Mapping[str, Any], place: Place) -> ServiceKey:
 
 def _destinations(row: Mapping[str, Any], key: ServiceKey, place: Place) -> tuple[Destination, ...]:
     destinations: dict[bytes, Destination] = {}
-    for index, item in enumerate(get(row, "destination", place, list, [])):
+    for index, item in enumerate(tables(row, "destination", place)):
         here: Place = (*place, "destination", index)
         destination = _destination(as_table(item, here, KEYS["destination"]), here, key.port)
         if destination.key in destinations:

@@ -54,4 +54,14 @@ def vip_lines(backends: Plain, *, wide: bool) -> Iterator[str]:
     for vip in backends["vips"] if wide else ():
         if settings := vip.get("settings"):  # an earlier daemon sends none
             yield from ("", clean(vip["vip"]))
-            yield from (f"  {line}" for line in aligned((key, value_text(value)) for key, value in settings.items()))
+            yield from (f"  {line}" for line in aligned((key, _in_effect(vip, key)) for key in settings))
+
+
+def _in_effect(vip: Plain, key: str) -> str:
+    """A setting's value, or what applies because the VIP leaves it open. That may differ from host to host."""
+    value = vip["settings"][key]
+    if key == "drain" and not value:
+        return "as ipvs.drain_seconds says (60 s by default)"
+    if key == "check" and value is None and vip["protocol"] == "tcp":
+        return "as [source.health] or [health] says (syn by default)"
+    return value_text(value)
