@@ -147,6 +147,11 @@ class EventLog(EventRing):
         self.emit_brief(kind, text, event.data, event.time)
         return event
 
+    def emit_unlogged(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
+        """Like :meth:`emit`, for something that the log has already."""
+        for ring in (self, self.brief):
+            ring.add(kind, lambda: (text, data), self._clock())
+
     def emit_brief(self, kind: str, text: str, data: Mapping[str, Any], at: float) -> None:
         """Add an event for people alone."""
         self.brief.add(kind, lambda: (text, data), at)

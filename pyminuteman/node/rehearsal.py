@@ -14,34 +14,41 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.node import composition as make
 from pyminuteman.sources.base import Source, SourceState
+from pyminuteman.sources.file import IGNORED
 from pyminuteman.vips.check_files import closed_to_service
 
 _READ_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.02
 
 
-def rehearse(config: Configuration, kinds: Collection[str]) -> list[Remark]:
-    """Warnings about what a node would not serve of its sources of these kinds. It blocks."""
+def rehearse(config: Configuration, kinds: Collection[str]) -> tuple[list[Remark], list[Remark]]:
+    """The mistakes in a node's sources of these kinds, and warnings about them. It blocks."""
     policy, hosts = make.policy_of(config), {config.node.bind.address, *config.node.addresses}
-    remarks: list[Remark] = []
+    mistakes: list[Remark] = []
+    warnings: list[Remark] = []
     for index, source in enumerate(config.sources):
         if source.kind not in kinds:
             continue
         reader = make.reader_of(source)
         state = trio.run(_first_state, reader)
-        if state is None:
-            texts = [f"it cannot be read: {reader.status.reason or 'no answer in time'}"]
-        else:
-            vouch = make.vouch_of(config, source)
-            claims = claims_of(
-                source.name, state.vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ()
-            )
-            texts = [*map(str, state.problems), *map(explain_refusal, policy.judge(claims, hosts).refusals)]
-            texts += closed_to_service(vip.settings.check for vip in state.vips)
-        if len(texts) > LISTED_MAX:
-            texts[LISTED_MAX:] = [f"{len(texts) - LISTED_MAX:,} more VIPs or backends would be left out"]
-        remarks += [Remark(f"source[{index}]", text) for text in texts]
-    return remarks
+        if state is None:  # the files may be installed later, or be on the host that the configuration is meant for
+            warnings += _remarks(index, [f"it cannot be read: {reader.status.reason or 'no answer in time'}"])
+            continue
+        vouch = make.vouch_of(config, source)
+        claims = claims_of(
+            source.name, state.vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ()
+        )
+        invalid = [str(problem) for problem in state.problems if not problem.reason.startswith(IGNORED)]
+        ignored = [str(problem) for problem in state.problems if problem.reason.startswith(IGNORED)]
+        mistakes += _remarks(index, [*invalid, *map(explain_refusal, policy.judge(claims, hosts).refusals)])
+        warnings += _remarks(index, [*ignored, *closed_to_service(vip.settings.check for vip in state.vips)])
+    return mistakes, warnings
+
+
+def _remarks(index: int, texts: list[str]) -> list[Remark]:
+    if len(texts) > LISTED_MAX:
+        texts = [*texts[:LISTED_MAX], f"{len(texts) - LISTED_MAX:,} more VIPs or backends would be left out"]
+    return [Remark(f"source[{index}]", text) for text in texts]
 
 
 async def _first_state(source: Source) -> SourceState | None:

@@ -40,6 +40,8 @@ FILE_MAX_BYTES: Final = 64 << 20
 """100,000 VIPs with five backends each take about half of this."""
 FILES_MAX: Final = 4096
 """Limit on the matching files in a directory."""
+IGNORED: Final = "this file is ignored:"
+"""The problem of a file that is no VIP file begins with this."""
 _SETTLE_SECONDS: Final = 0.25
 """A file with no close event is read once it has been unchanged for this long."""
 _VANISH_SECONDS: Final = 1.0
@@ -334,7 +336,7 @@ class FileSource:
         return not name.startswith(".") and Path(name).suffix.lower() in self._suffixes
 
     def _ignored(self, path: str) -> _Content:
-        reason = f"this file is ignored: file names in this directory must end in {' or '.join(sorted(self._suffixes))}"
+        reason = f"{IGNORED} file names in this directory must end in {' or '.join(sorted(self._suffixes))}"
         return _Content(problems=(SourceProblem(path, reason),), ever_good=True)
 
     def _read(self, path: Path, old: _Content) -> _Content:

@@ -9,7 +9,9 @@ import pytest
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.api.problems import problems
 from pyminuteman.controller.backends.verdicts import VIPVerdict
+from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.status.snapshot import Observation
+from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPSettings
@@ -33,6 +35,13 @@ def test_a_name_that_live_nodes_share_is_a_problem() -> None:
     (text,) = texts("name", observation(me=record(ME, "two", "10.0.0.1")))
     assert text.startswith("several nodes are called two,")
     assert texts("name", observation(me=record(ME, "three", "10.0.0.1"))) == [], "the other node of that name is down"
+
+
+def test_what_a_refused_edit_has_left_in_use_is_one_problem() -> None:
+    kept = Kept("web", "tcp://198.18.0.1:80", "tcp://192.18.0.1:80")
+    runner = replace(observation().runners[0], state=SourceState(), kept=(kept, kept))
+    (text,) = texts("source_problem", observation(runners=(runner,)))
+    assert "tcp://198.18.0.1:80 (and 1 more) stays in use, because the edit that removed it added tcp://192.18.0.1:80" in text
 
 
 def test_conflicting_settings_are_one_problem() -> None:

@@ -1,16 +1,20 @@
-"""``check-config`` warns of what would not work on this host."""
+"""``check-config`` fails for mistakes in VIP files, and warns of what else would not work on this host."""
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 
 import pytest
+from click.testing import CliRunner
+
+from pyminuteman.cli.root import root
 
 VIP = '[[vip]]\nlisten = "tcp://{}:80"\nbackend = [{{ address = "{}", port = 80 }}]\n'
 
 
-def check(tmp_path, vips, bind="127.0.0.1"):
+def check(tmp_path, vips, bind="127.0.0.1", *, code=0, words=()):
     if vips is not None:
         (tmp_path / "vips.toml").write_text(vips)
     key = "" if bind == "127.0.0.1" else "cluster.insecure = true\n"
@@ -18,7 +22,9 @@ def check(tmp_path, vips, bind="127.0.0.1"):
         f'node.bind = "{bind}"\n{key}[[source]]\nname = "files"\nplace = "file:{tmp_path}/vips.toml"\n'
     )
     command = [sys.executable, "-m", "pyminuteman", "check-config", "--config", tmp_path / "c.toml"]
-    return subprocess.run(command, capture_output=True, text=True, check=True)
+    done = subprocess.run([*command, *words], capture_output=True, text=True, check=False)
+    assert done.returncode == code, done.stderr
+    return done
 
 
 def test_all_is_well_only_without_a_warning(tmp_path):
@@ -27,16 +33,43 @@ def test_all_is_well_only_without_a_warning(tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("vips", "words"),
+    [
+        (VIP.format("10.200.0.1", "10.0.0.5"), "Add its network to ipvs.managed"),
+        (VIP.format("11.0.0.1", "127.0.0.1"), "backend 127.0.0.1:80 of tcp://11.0.0.1:80"),
+        (VIP.format("11.0.0.1", "10.0.0.5") + VIP.format("nonsense..", "10.0.0.5"), "vips.toml"),
+        ('[vip]\nlisten = "tcp://11.0.0.1:80"\n', "write [[vip]] with double brackets"),
+        ("".join(VIP.format(f"10.200.0.{n}", "10.0.0.5") for n in range(1, 14)), "3 more VIPs or backends"),
+    ],
+    ids=["outside", "backend", "invalid", "brackets", "many"],
+)
+def test_a_mistake_in_a_vip_file_fails_the_check(tmp_path, vips, words):
+    done = check(tmp_path, vips, code=78)
+    assert words in done.stderr
+    assert "its VIP files have mistakes" in done.stdout
+
+
+def test_a_mistake_fails_the_check_with_json_too(tmp_path):
+    done = check(tmp_path, VIP.format("10.200.0.1", "10.0.0.5"), code=78, words=("-o", "json"))
+    assert "10.200.0.1" in json.loads(done.stdout)["remarks"][0]["text"]
+
+
+def test_an_ignored_file_is_only_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr("pyminuteman.sources.file._RENAME_GRACE_SECONDS", 0)
+    (tmp_path / "web.toml.new").write_text("half of a f")
+    config = tmp_path / ".config.toml"
+    config.write_text(f'node.bind = "127.0.0.1"\n[[source]]\nname = "files"\nplace = "file:{tmp_path}"\n')
+    done = CliRunner().invoke(root, ["check-config", "--config", str(config)])
+    assert (done.exit_code, "web.toml.new: this file is ignored" in done.stderr) == (0, True)
+
+
+@pytest.mark.parametrize(
     ("vips", "bind", "words"),
     [
-        (VIP.format("10.200.0.1", "10.0.0.5"), "127.0.0.1", "Add its network to ipvs.managed"),
-        (VIP.format("11.0.0.1", "127.0.0.1"), "127.0.0.1", "backend 127.0.0.1:80 of tcp://11.0.0.1:80"),
-        (VIP.format("11.0.0.1", "10.0.0.5") + VIP.format("nonsense..", "10.0.0.5"), "127.0.0.1", "vips.toml"),
-        ("".join(VIP.format(f"10.200.0.{n}", "10.0.0.5") for n in range(1, 14)), "127.0.0.1", "3 more VIPs or backends"),
         (None, "127.0.0.1", "source[0]: it cannot be read"),
         (VIP.format("11.0.0.1", "10.0.0.5"), "192.0.2.77", "node.bind: this host does not have 192.0.2.77"),
     ],
-    ids=["outside", "backend", "invalid", "many", "missing", "address"],
+    ids=["missing", "address"],
 )
 def test_what_can_be_known_before_the_start_is_a_warning(tmp_path, vips, bind, words):
     done = check(tmp_path, vips, bind)
@@ -51,6 +84,6 @@ def test_a_missing_program_of_a_check_is_reported_wherever_it_is_named(tmp_path)
         f'place = "file:{tmp_path}/vips.toml"\nhealth.check = {{ kind = "exec", command = ["/no/source", "-q"] }}\n'
     )
     command = [sys.executable, "-m", "pyminuteman", "check-config", "--config", tmp_path / "c.toml"]
-    said = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+    said = subprocess.run(command, capture_output=True, text=True, check=False).stderr
     for key, program in (("health.check", "node"), ("source[0].health.check", "source"), ("line 4 (vip[0].check)", "vip")):
         assert f"{key}: command '/no/{program}' is not an executable program" in said

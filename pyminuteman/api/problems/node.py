@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
+from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status.snapshot import Observation, RunnerStatus
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
@@ -52,6 +54,15 @@ def of_kernels(observation: Observation) -> Found:
     yield from rest("sync_failed", len(troubled), "network namespaces fail, or hold changes back")
 
 
+def _kept(kept: Sequence[Kept]) -> str:
+    first = kept[0]
+    more = f" (and {len(kept) - 1:,} more)" if len(kept) > 1 else ""
+    return (
+        f"{first.part}{more} stays in use, because the edit that removed it added {first.mistake}, which the policy does not "
+        "allow. Correct or delete that entry; 'minuteman check-config' shows what is wrong with it"
+    )
+
+
 def of_parts(observation: Observation) -> Found:
     """Problems of the store, the sources and the host, and those that other parts have reported."""
     if observation.store.problem and not (observation.isolation and observation.store.problem in {NOT_COMPARED, NO_NEIGHBOUR}):
@@ -60,8 +71,12 @@ def of_parts(observation: Observation) -> Found:
         state = source_state(runner)
         if state in {"stale", "failing"}:
             yield f"source_{state}", f"source {runner.name}: {runner.status.reason or 'it does not answer'}"
-        if runner.state is not None and (left_out := runner.state.problems):
+        problems = () if runner.state is None else runner.state.problems
+        # An invalid file is also the reason why its source fails.
+        if left_out := [problem for problem in problems if not runner.status.reason.startswith(str(problem))]:
             yield "source_problem", f"source {runner.name}: {len(left_out)} left out, such as {left_out[0]}"
+        if runner.kept:
+            yield "source_problem", f"source {runner.name}: {_kept(runner.kept)}"
     for step in observation.host:
         if not step.ok:
             yield "host", f"{step.step}: {step.reason}. 'minuteman doctor' shows what this host lacks"

@@ -35,7 +35,13 @@ def host_remarks(config: Configuration) -> Iterator[Remark]:
         check_extra("daemon")
     except MissingExtra as error:
         yield Remark("minuteman run", str(error))
-    if local_kinds := {source.kind for source in config.sources if kind_of(source.kind).is_path}:
-        from pyminuteman.node.rehearsal import rehearse  # noqa: PLC0415 - slow to import
 
-        yield from rehearse(config, local_kinds)
+
+def file_remarks(config: Configuration) -> tuple[list[Remark], list[Remark]]:
+    """The mistakes in the VIP files, and warnings about them."""
+    local_kinds = {source.kind for source in config.sources if kind_of(source.kind).is_path}
+    if not local_kinds:
+        return [], []
+    from pyminuteman.node.rehearsal import rehearse  # noqa: PLC0415 - slow to import
+
+    return rehearse(config, local_kinds)

@@ -9,7 +9,7 @@ import click
 
 from pyminuteman._util.strings import counted
 from pyminuteman.cli import exit_codes
-from pyminuteman.cli.check_config.foresight import host_remarks
+from pyminuteman.cli.check_config.foresight import file_remarks, host_remarks
 from pyminuteman.cli.config_options import config_file, load, settings
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, err, out
@@ -24,22 +24,27 @@ from pyminuteman.config.load import all_remarks
 def check_config_command(path: Path, overrides: dict[str, str], form: str) -> int:
     """Check the daemon's configuration.
 
-    The command also warns about anything that would not work on this host now, such as a VIP in a file that the policy refuses.
+    It also checks the VIP files, and exits with 78 if one has a mistake, such as an address that the policy refuses. The daemon
+    starts despite such a mistake. The command warns about anything else that would not work on this host now.
     It contacts no server. Files that contain secrets must not be readable by other users.
 
     With -o json, it prints the whole configuration, including defaults and without secrets.
     """
     config = load(path, overrides)
-    remarks = (*all_remarks(config), *host_remarks(config))
+    mistakes, warnings = file_remarks(config)
+    remarks = (*all_remarks(config), *host_remarks(config), *warnings, *mistakes)
+    code = exit_codes.CONFIGURATION if mistakes else exit_codes.OK
     if form == "json":
         plain = {"version": 1, "config": describe(config), "remarks": [remark._asdict() for remark in remarks]}
         out(json.dumps(plain, indent=2))
-        return exit_codes.OK
+        return code
     err(f"{path}: {remark}" for remark in remarks)
     sources = ", ".join(source.name for source in config.sources) or "none"
     verdict = f"valid, with {counted(len(remarks), 'warning')}" if remarks else "all is well"
+    if mistakes:
+        verdict = "valid, but its VIP files have mistakes"
     out(
         f"{clean(str(path))}: {verdict} (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; "
         f"sources: {sources})"
     )
-    return exit_codes.OK
+    return code

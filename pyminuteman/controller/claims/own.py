@@ -2,20 +2,23 @@
 
 The previous claims stay for a source that has not been read yet, and for VIPs whose description is invalid. Each claim is also
 judged before it is published, so that health checks are made only for what the policy accepts. A VIP whose claimant
-the policy refuses goes to the first of its rivals in that source that the policy accepts.
+the policy refuses goes to the first of its rivals in that source that the policy accepts. For an edit of a file that the policy
+refuses, see :mod:`~pyminuteman.controller.claims.edits`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
+from types import MappingProxyType
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from pyminuteman._util.packing import packb
 from pyminuteman._util.pieces import Pieces
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.claims.edits import Edits
 from pyminuteman.controller.claims.entries import ClaimTable, backend_addresses, encode
 from pyminuteman.controller.options import Publish
 from pyminuteman.sources.base import SourceState
@@ -49,6 +52,7 @@ class SourceSnapshot(NamedTuple):
     publish: Publish = "all"
     vouch: Vouch = False
     gives_orders: bool = False
+    is_file: bool = False
 
 
 class ClaimEntries(NamedTuple):
@@ -156,10 +160,12 @@ def own_claims(
     inherited: Container[tuple[str, VIPKey]],
     judge: Judge,
     memory: ClaimCache | None = None,
+    edits: Mapping[str, Edits] = MappingProxyType({}),
 ) -> Pieces[OwnClaims]:
     """Build all claims of a node, given the existing ``claims`` of all nodes and the addresses of all cluster ``hosts``.
 
-    ``inherited`` holds source and VIP of claims from before the restart that no source has described since.
+    ``inherited`` holds source and VIP of claims from before the restart that no source has described since. ``edits``
+    has the sources whose edits are followed.
     """
     wrong: dict[str, str] = {}
     result = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong), {}, {})
@@ -168,13 +174,18 @@ def own_claims(
     for source in sources:
         entries = result.local if source.publish == "none" else result.published
         state, accepted = source.state, result.accepted.setdefault(source.name, [])
-        for claim in _retained(claims, node, source.name, state, inherited):
-            entries.add(claim)
-            yield
+        retained = _retained(claims, node, source.name, state, inherited)
         options = source.name, source.publish, source.vouch
         was, now = before.get(options, {}), after.setdefault(options, {})
         describe = partial(_describe, source, claims=claims, node=node, own_addresses=own_addresses, hosts=hosts, judge=judge)
         vips = () if state is None else (yield from _winners(source.name, state, claims, describe))
+        if state is not None and source.name in edits:
+            unread = [claim.vip.key for claim in retained]
+            vips, kept = yield from edits[source.name].follow(vips, unread, partial(_refuses, describe))
+            retained += kept
+        for claim in retained:
+            entries.add(claim)
+            yield
         for count, vip in enumerate(vips):
             cached = was.get(id(vip))
             if cached is None or not cached.is_current(claims, hosts, judge):
@@ -187,15 +198,23 @@ def own_claims(
             now[id(vip)] = cached
             if cached.accepted is not None:
                 accepted.append(cached.accepted)
-        common = _common(source, now.values())
-        for cached in (one for key, one in now.items() if key not in common):
-            entries.add_all(cached.entries)
-        if common:
-            result.readings[source.name] = _reading(common.values(), wrong)
+        _add_described(source, now, entries, result.readings)
         yield
+    for of_source in edits.values():  # also of a source that has not been read yet
+        result.published.entries.update(of_source.entries())
     if memory is not None:
         memory.known = after
     return result
+
+
+def _add_described(
+    source: SourceSnapshot, described: Mapping[int, _CacheEntry], entries: ClaimEntries, readings: dict[str, Reading]
+) -> None:
+    common = _common(source, described.values())
+    for cached in (one for key, one in described.items() if key not in common):
+        entries.add_all(cached.entries)
+    if common:
+        readings[source.name] = _reading(common.values(), entries.wrong)
 
 
 def _common(source: SourceSnapshot, described: Collection[_CacheEntry]) -> dict[int, _CacheEntry]:
@@ -253,6 +272,13 @@ def _is_refused(entry: _CacheEntry) -> bool:
     if entry.accepted is None:
         return True
     return bool(entry.vip.backends) and not entry.accepted.backends
+
+
+def _refuses(describe: Callable[[VIP], _CacheEntry], vip: VIP) -> bool:
+    entry = describe(vip)
+    if not entry.entries.names:
+        return False  # this node publishes only its own backends, and the policy has not been asked
+    return _is_refused(entry)
 
 
 def _describe(

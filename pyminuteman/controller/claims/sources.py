@@ -4,6 +4,7 @@
    ``silence_seconds``, and when it recovers; once each.
 2. With ``on_silence="withdraw"`` a stale source's state is empty until it recovers, even if it was last read before a restart.
 3. A source that ends or raises is reopened after a pause, without affecting the others. One that raises is failing meanwhile.
+4. A mistake in a file is logged as soon as it is read, and not again while it lasts.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ from typing import Final
 
 import trio
 
+from pyminuteman.controller.claims.mistakes import log_problems
 from pyminuteman.controller.claims.own import SourceSnapshot, Vouch
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.options import SILENCE_SECONDS, Publish
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.sources.document import keep_last_good
+from pyminuteman.sources.file import FileSource
 from pyminuteman.sources.push import PushSource
 
 _POLL_SECONDS: Final = 0.5
@@ -78,6 +81,10 @@ class SourceRunner:
             return False
         return not self.is_registry
 
+    @property
+    def is_file(self) -> bool:
+        return isinstance(self.source, FileSource)
+
     def retry(self) -> None:
         """Reopen a failing source at once, re-reading its files."""
         if self.source.status.failures:
@@ -118,6 +125,8 @@ class SourceRunner:
     async def _read(self) -> None:
         async with self.source.states() as states:
             async for state in states:
+                if self.is_file:
+                    log_problems(self.name, () if self.last is None else self.last.problems, state.problems)
                 self.last = self._with_last_good(state)
                 if self.source.status.reason == _RAISED:
                     self.source.status.good(trio.current_time())
@@ -158,7 +167,10 @@ class SourceRunner:
             self._changed()
 
     def _emit(self, kind: str, text: str) -> None:
-        self._events.emit(kind, f"{self.name}: {text}", {"source": self.name})
+        problems = self.last.problems if self.is_file and self.last is not None else ()
+        is_logged = any(self.source.status.reason.startswith(str(problem)) for problem in problems)
+        emit = self._events.emit_unlogged if is_logged else self._events.emit
+        emit(kind, f"{self.name}: {text}", {"source": self.name})
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +203,12 @@ class Sources:
         options = self.options
         return [
             SourceSnapshot(
-                runner.name, runner.state, options[runner.name].publish, options[runner.name].vouch, runner.gives_orders
+                runner.name,
+                runner.state,
+                options[runner.name].publish,
+                options[runner.name].vouch,
+                runner.gives_orders,
+                runner.is_file,
             )
             for runner in self.runners
         ]

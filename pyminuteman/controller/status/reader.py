@@ -99,6 +99,7 @@ class StatusReader:
                     _copied(runner.source.status),
                     runner.stale,
                     runner.age_seconds,
+                    tuple(kept for kept in controller.kept_by_edits if kept.source == runner.name),
                 )
                 for runner in node.runners
             ),

@@ -13,6 +13,7 @@ from typing import Final
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
+from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.kernel.status import KernelStatus
@@ -74,6 +75,7 @@ class RunnerStatus:
         state: Its last good state; None before the first.
         stale: It has been failing for longer than ``silence_seconds``.
         age_seconds: The time since it was last known to be good; None for never.
+        kept: What stays in use because the policy refuses the edit that removed it.
     """
 
     name: str
@@ -82,6 +84,7 @@ class RunnerStatus:
     status: SourceStatus
     stale: bool = False
     age_seconds: float | None = None
+    kept: tuple[Kept, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,192 @@
+"""Keeps what an edit of a VIP file would replace with something that the policy refuses. Pure.
+
+The rules hold for the VIPs of a source, and again for the backends of each VIP. Both are called *parts* here.
+
+1. An edit that adds a refused part removes no working part: the new one may be a typing error for it.
+2. What it would have removed is *kept* until none of that edit's refused parts is left. One that is replaced by another refused
+   part is still left.
+3. Later edits are judged by themselves, so an old mistake does not stop a removal.
+4. A stricter policy is no edit. Nothing is kept that the present policy refuses.
+
+The refused and the kept parts of an edit are marked with its number. Each mark is an entry ``edit/ID`` in the store, beside the
+claims, so the rules hold across a restart. Other nodes do not read the marks: to them a kept part is an ordinary claim.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from hashlib import blake2b
+from typing import Final, NamedTuple, TypeAlias, TypeVar
+
+from pyminuteman._util.pieces import Pieces
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import VIP, Backend, VIPKey
+
+PREFIX: Final = "edit/"
+_VIPS: Final = ""
+"""The scope of a source's VIPs. That of a VIP's backends is its key."""
+
+_Marks: TypeAlias = dict[str, int]
+"""The number of an edit, by the name of a part."""
+_Part = TypeVar("_Part", VIP, Backend)
+
+
+class Kept(NamedTuple):
+    """A part that stays in use although its source no longer lists it, and a refused part of the same edit."""
+
+    source: str
+    part: str
+    mistake: str
+
+
+class Edits:
+    """Follows the edits of one source.
+
+    Attributes:
+        kept: As of the last :meth:`follow`.
+    """
+
+    def __init__(self, source: str, claims: Collection[Claim] = (), entries: Iterable[bytes] = ()) -> None:
+        """``claims`` and ``entries`` are what this node published before its restart. Marks of other sources are skipped."""
+        self.kept: list[Kept] = []
+        self._source = source
+        self._listed: Sequence[VIP] | None = None
+        self._served = {claim.vip.key: claim.vip for claim in claims}
+        self._without_check = {claim.vip.key: claim for claim in claims if claim.check_kind is not None}
+        """Claims from before the restart whose checks cannot be run, because the store does not have their secrets."""
+        self._marks: dict[str, _Marks] = {}
+        for entry in entries:
+            with suppress(ValueError, TypeError):  # of a later release
+                owner, scope, part, edit = json.loads(entry)
+                if owner == source:
+                    self._marks.setdefault(str(scope), {})[str(part)] = int(edit)
+
+    def entries(self) -> dict[str, bytes]:
+        """The marks, as entries of the store."""
+        entries = {}
+        for scope, marks in self._marks.items():
+            for part, edit in marks.items():
+                identity = blake2b(json.dumps([self._source, scope, part]).encode(), digest_size=8).hexdigest()
+                entries[PREFIX + identity] = json.dumps([self._source, scope, part, edit]).encode()
+        return entries
+
+    def follow(
+        self, listed: Sequence[VIP], unread: Collection[VIPKey], is_refused: Callable[[VIP], bool]
+    ) -> Pieces[tuple[Sequence[VIP], list[Claim]]]:
+        """Return the VIPs to describe, and the claims from before the restart to publish as they are.
+
+        Args:
+            listed: The source's VIPs.
+            unread: Those whose claims the caller keeps, because their descriptions are invalid.
+            is_refused: Whether the policy refuses a VIP, or all its backends.
+        """
+        if listed is self._listed and not self._marks:
+            return listed, []
+        before, marked = self._served, self._marks
+        self._marks, self.kept = {}, []
+        now: dict[VIPKey, VIP] = {}
+        for vip in listed:
+            now[vip.key] = yield from self._with_kept_backends(before.get(vip.key, vip), vip, marked, is_refused)
+            yield
+        self._without_check = {key: claim for key, claim in self._without_check.items() if key not in now}
+        vips, marks = list(now.values()), marked.get(_VIPS, {})
+        # An invalid description is no edit. So such a VIP is still listed, unless it was a kept one.
+        for key in unread:
+            if key in before and (str(key) not in marks or is_refused(before[key])):
+                now[key] = before[key]
+        kept: list[tuple[VIP, list[VIP]]] = []
+        if before.keys() - now.keys():
+            kept = yield from self._follow(_VIPS, _by_key(before.values()), _by_key(now.values()), marks, is_refused)
+        claims = []
+        for vip, mistakes in kept:
+            now[vip.key] = self._with_check(vip, mistakes)
+            if vip.key in self._without_check:
+                claims.append(self._without_check[vip.key])
+            else:
+                vips.append(now[vip.key])
+        for key in (*unread, *(vip.key for vip, _ in kept)):  # their backends cannot have been edited
+            if str(key) in marked:
+                self._marks[str(key)] = marked[str(key)]
+        self._listed, self._served = listed, now
+        return vips, claims
+
+    def _with_kept_backends(
+        self, old: VIP, new: VIP, marked: Mapping[str, _Marks], is_refused: Callable[[VIP], bool]
+    ) -> Pieces[VIP]:
+        if old is new:
+            return new
+        marks = marked.get(str(new.key), {})
+        before, now = ({_name(backend, vip): backend for backend in vip.backends} for vip in (old, new))
+        kept = yield from self._follow(str(new.key), before, now, marks, lambda one: is_refused(new.with_backends([one])))
+        if not kept:
+            return new
+        backends = {backend.key: backend for backend in new.backends} | {backend.key: backend for backend, _ in kept}
+        vip = new.with_backends(backends.values())
+        return old if vip == old else vip  # the same object, so that its entries and checks are not built again
+
+    def _follow(
+        self, scope: str, before: Mapping[str, _Part], now: Mapping[str, _Part], marks: _Marks, refuses: Callable[[_Part], bool]
+    ) -> Pieces[list[tuple[_Part, list[_Part]]]]:
+        """Apply the rules to one scope, and record its marks. Return each kept part with the refused parts of its edit."""
+        gone = [name for name in before if name not in now]
+        if not gone:
+            return []
+        suspects = [name for name in now if name in marks or name not in before]
+        refused = yield from _refused(suspects, now, refuses)
+        if not refused:
+            return []
+        was_refused = set((yield from _refused(gone, before, refuses)))
+        working = [name for name in gone if name not in was_refused]
+        edits = _edits(refused, working, marks)
+        mistakes: dict[int, list[str]] = {}
+        for name in refused:
+            mistakes.setdefault(edits[name], []).append(name)
+        kept = [name for name in working if edits[name] in mistakes]
+        if in_effect := {edits[name] for name in kept}:
+            self._marks[scope] = {name: edit for name, edit in edits.items() if edit in in_effect}
+        self.kept += [Kept(self._source, name, mistakes[edits[name]][0]) for name in kept]
+        parts = {edit: [now[name] for name in names] for edit, names in mistakes.items()}
+        return [(before[name], parts[edits[name]]) for name in kept]
+
+    def _with_check(self, vip: VIP, mistakes: Iterable[VIP]) -> VIP:
+        """Give a VIP from before the restart its check again, if the mistyped description has the same one."""
+        claim = self._without_check.get(vip.key)
+        if claim is None:
+            return vip
+        checks = {one.settings.check for one in mistakes if one.settings.check and Claim(one).check_text == claim.check_text}
+        if len(checks) != 1:  # several differ in their secrets, which must not go to the wrong backends
+            return vip
+        del self._without_check[vip.key]
+        return replace(vip, settings=replace(vip.settings, check=checks.pop()))
+
+
+def _refused(names: Iterable[str], parts: Mapping[str, _Part], refuses: Callable[[_Part], bool]) -> Pieces[list[str]]:
+    refused = []
+    for name in names:
+        if refuses(parts[name]):
+            refused.append(name)
+        yield
+    return refused
+
+
+def _edits(refused: Collection[str], removed: Collection[str], marks: _Marks) -> _Marks:
+    """The edit that each of these parts belongs to. Those without a mark belong to the present one."""
+    present = max(marks.values(), default=0) + 1
+    edits = {name: marks.get(name, present) for name in (*refused, *removed)}
+    if all(name in marks for name in refused):
+        return edits
+    retyped = {edit for name, edit in marks.items() if name not in edits}  # rule 2
+    return {name: present if edit in retyped else edit for name, edit in edits.items()}
+
+
+def _by_key(vips: Iterable[VIP]) -> dict[str, VIP]:
+    return {str(vip.key): vip for vip in vips}
+
+
+def _name(backend: Backend, vip: VIP) -> str:
+    """It has both addresses of the backend, because the policy judges both."""
+    local = "" if backend.local is None else f" (local {backend.local})"
+    return f"backend {backend.key}{local} of {vip.key}"
