@@ -119,6 +119,18 @@ def test_a_source_that_cannot_be_read_after_a_restart_changes_nothing() -> None:
     assert node.look(broken).unknown == set(), "its store remembers what it said"
 
 
+def test_a_refused_edit_of_a_file_is_remembered_in_the_store() -> None:
+    typo = SourceState.of([VIP(VIPKey.tcp("12.0.0.1", 80), (on(HERE),))])
+    file, own = SourceSnapshot("file", typo, gives_orders=True, is_file=True), claimed(on(HERE))
+    for _ in ("edited while the daemon was stopped", "restarted again"):
+        node = Node(own=own)
+        node.begin()
+        node.say(file)
+        assert node.weights(file) == {HERE: 1}
+        assert [kept.part for kept in node.controller.kept_by_edits] == [str(WEB)]
+        own = node.replica.own()
+
+
 def test_without_earlier_claims_every_kernel_service_may_be_wanted() -> None:
     node = Node()
     node.begin({SERVICE: {}})
