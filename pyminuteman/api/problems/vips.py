@@ -41,8 +41,8 @@ def _reason_and_remedy(refusal: Refusal) -> str:
         return f"{refusal.reason}{detail}. {_REMEDIES[refusal.reason]}"
     if refusal.detail == "allowed: none":  # as for labels by default, where ipvs.managed alone would not help
         return (
-            "that source may not choose addresses. Use a name, or add the network to the vip_networks of a [[policy.rule]] "
-            "on every node. Rules replace the default, so each other source that needs addresses must have one too"
+            "that source may not choose addresses. Use a name, or set the vip_networks of a [[policy.rule]]. "
+            "Rules replace the default, so cover all sources"
         )
     return f"its address is out of range{detail}. Add its network to ipvs.managed and any vip_networks everywhere, {_OR_FLOAT}"
 
