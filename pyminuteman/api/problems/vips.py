@@ -42,7 +42,7 @@ def _reason_and_remedy(refusal: Refusal) -> str:
     if refusal.detail == "allowed: none":  # as for labels by default, where ipvs.managed alone would not help
         return (
             "that source may not choose addresses. Use a name, or set the vip_networks of a [[policy.rule]]. "
-            "Rules replace the default, so cover all sources"
+            "Rules replace the default: cover all sources"
         )
     return f"its address is out of range{detail}. Add its network to ipvs.managed and any vip_networks everywhere, {_OR_FLOAT}"
 
