@@ -27,6 +27,7 @@ def cluster(tmp_path):
         with (cluster.directory(0) / "config.toml").open("a") as config:
             config.write('[[source]]\nname = "deploy"\nplace = "push:"\n')
         cluster.start([0, 1])
+        cluster.wait_until(lambda: cluster.ask(0, "/v1/status")["members"]["alive"] == 2, "the daemons have met")
         yield cluster
 
 
