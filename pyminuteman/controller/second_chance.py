@@ -3,7 +3,7 @@
 The packet filter reports them (:mod:`pyminuteman.host.second_chance.rules`), :mod:`~pyminuteman.controller.backends.chances`
 decides, and conntrack entries that stand in the way are deleted (:mod:`~pyminuteman.controller.kernel.stale_flows`). Then
 the clients are nudged (:mod:`~pyminuteman.controller.backends.nudges`). Whatever fails here is reported and retried; IPVS does
-not depend on it.
+not depend on it. The same rules sample connections, for :mod:`~pyminuteman.controller.backends.laggards`.
 """
 
 from __future__ import annotations
@@ -19,31 +19,36 @@ import trio
 
 from pyminuteman._util.strings import counted
 from pyminuteman.controller.backends.chances import Chances, has_second_chance
+from pyminuteman.controller.backends.laggards import is_compared
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.kernel.problems import Problems
 from pyminuteman.controller.kernel.rules_keeper import RuleSet
 from pyminuteman.controller.kernel.stale_flows import FlowChanges
-from pyminuteman.host.conntrack import delete_flows
+from pyminuteman.host.conntrack import delete_flows, load_module
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.filter.sets import family_of
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.host.nfnetlink import RawEndpoint
 from pyminuteman.host.options import EngineName
 from pyminuteman.host.second_chance.filter import RetryFilter
-from pyminuteman.host.second_chance.listener import Failure, Listener
+from pyminuteman.host.second_chance.listener import Failure, Listener, SampleReader
 from pyminuteman.host.second_chance.packets import Attempt
-from pyminuteman.host.second_chance.rules import STEP
+from pyminuteman.host.second_chance.rules import DATAGRAMS, STEP
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.model import VIP, VIPKey
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.sorted_map import differing
 
 _RETRY: Final = Backoff(first_seconds=0.5, most_seconds=60.0)
 _READ_PAUSE_SECONDS: Final = 0.005
 """Reports that arrive together are handled together, so that a flood takes a bounded share of the loop."""
+_SAMPLE_PAUSE_SECONDS: Final = 0.03
+_STALL_SECONDS: Final = 0.5
+"""A sample's time is that of its reading. So after a longer stall of this process, the backends would seem slow."""
 _TELL_SECONDS: Final = 2.0
 _TOLD_MAX: Final = 10
 _CONNTRACK: Final = "net.ipv4.vs.conntrack"
@@ -77,6 +82,8 @@ class SecondChance:
         self._prober, self._engine, self._emit, self._name, self._netns = prober, engine, emit, name, netns
         self._limiter = limiter
         self._chances = Chances(prober.states)
+        self._udp: dict[RawEndpoint, VIPKey] = {}
+        self._sampled_at = -inf
         self._flows = FlowChanges()
         self._served: frozenset[ServiceKey] = frozenset()
         self._listener: Listener | None = None
@@ -107,7 +114,7 @@ class SecondChance:
     def metrics(self) -> dict[str, float]:
         counts = self._chances.counts | {"overflows": 0, "nudges": 0, "missed_nudges": self._chances.nudges.missed}
         if self._listener is not None:
-            counts["overflows"] = self._listener.overflows
+            counts["overflows"] = self._listener.overflows + self._listener.samples.overflows
             counts["nudges"] = self._listener.carriers.sent
             counts["missed_nudges"] += self._listener.carriers.lost
         return {f"{name}_total": count for name, count in counts.items()}
@@ -117,11 +124,9 @@ class SecondChance:
         self._flows.follow(state, served, trio.current_time())
         self._find_stale_flows()
         chances = self._chances
-        before, after = map(_with_second_chance, differing(chances.resolutions, state.resolutions))
-        if audit or before != after or served is not self._served:
-            for endpoint in before:
-                del chances.services[endpoint]
-            chances.services |= after
+        changes = differing(chances.resolutions, state.resolutions)
+        has_changed = _follow(chances.services, *changes, has_second_chance) | _follow(self._udp, *changes, _is_compared_udp)
+        if audit or has_changed or served is not self._served:
             self._must_audit |= audit
             self._rules_changed.set()
             if self._rules_written.is_set():
@@ -165,14 +170,14 @@ class SecondChance:
             with trio.move_on_after(_RETRY.wait_seconds(failures, rng) if failures else inf):
                 await self._rules_changed.wait()
             self._rules_changed = trio.Event()
-            served = ((key.address, key.port) for key in self._served if key.protocol is Protocol.TCP)
-            services = frozenset(self._chances.services.keys() & served)
             try:
-                services = await self._tracked(services)
+                services = await self._tracked(self._services())
                 if services and self._listener is None:
                     self._listener = await trio.to_thread.run_sync(Listener, self._netns, limiter=self._limiter)
                     self._filter = RetryFilter(engine, self._listener.slot, self._netns)
                     nursery.start_soon(self._listen, self._listener)
+                    nursery.start_soon(self._sample, self._listener.samples)
+                    nursery.start_soon(self._in_thread, partial(load_module, self._netns))
                 await self._write_rules(services)
             except HostSetupError as error:
                 failures += 1
@@ -182,6 +187,13 @@ class SecondChance:
                 self._problems.clear(STEP)
             if not self._rules_changed.is_set():
                 self._rules_written.set()
+
+    def _services(self) -> frozenset[RawEndpoint]:
+        """What the rules are to report."""
+        tcp = ((key.address, key.port) for key in self._served if key.protocol is Protocol.TCP)
+        udp = ((key.address, key.port) for key in self._served if key.protocol is Protocol.UDP)
+        datagrams = {DATAGRAMS[family_of(address)] for address, _ in self._udp.keys() & udp}
+        return frozenset(self._chances.services.keys() & tcp | datagrams)
 
     async def _tracked(self, services: frozenset[RawEndpoint]) -> frozenset[RawEndpoint]:
         """The services, or none if rules could not see their connections."""
@@ -209,6 +221,28 @@ class SecondChance:
                     listener.decide(failure.packet, passes=True)
             self._settle()
             await trio.sleep(_READ_PAUSE_SECONDS)
+
+    async def _sample(self, reader: SampleReader) -> NoReturn:
+        read = partial(self._read_samples, reader)
+        self._prober.sample_readers.append(read)
+        try:
+            while True:
+                await trio.lowlevel.wait_readable(reader)
+                read()
+                self._prober.review_samples()
+                await trio.sleep(_SAMPLE_PAUSE_SECONDS)
+        finally:
+            self._prober.sample_readers.remove(read)
+
+    def _read_samples(self, reader: SampleReader) -> None:
+        laggards, now, overflows = self._prober.laggards, trio.current_time(), reader.overflows
+        segments = reader.receive()
+        if now > laggards.due + _STALL_SECONDS:
+            laggards.samples.lose_track(self._sampled_at)
+        laggards.note(segments, now)
+        if reader.overflows > overflows:
+            laggards.samples.lose_track(self._sampled_at)
+        self._sampled_at = now
 
     def _hold(self, failure: Failure) -> bool:
         """Pass a report on; return whether its packet waits for a decision."""
@@ -283,10 +317,27 @@ class SecondChance:
         self._emit(kind, ": ".join(filter(None, (self._name, step, text))), {"namespace": self._name})
 
 
-def _with_second_chance(resolutions: Mapping[VIPKey, Resolution]) -> dict[RawEndpoint, VIPKey]:
-    return {
-        (service.key.address, service.key.port): key
-        for key, resolution in resolutions.items()
-        if has_second_chance(resolution.vip)
-        for service, _ in resolution.services
-    }
+def _is_compared_udp(vip: VIP) -> bool:
+    return vip.key.protocol is Protocol.UDP and is_compared(vip)
+
+
+def _follow(
+    services: dict[RawEndpoint, VIPKey],
+    before: Mapping[VIPKey, Resolution],
+    after: Mapping[VIPKey, Resolution],
+    is_wanted: Callable[[VIP], bool],
+) -> bool:
+    """Apply a change of some resolutions to the wanted VIPs by their services, and return whether those have changed."""
+    old, new = (
+        {
+            (service.key.address, service.key.port): key
+            for key, one in some.items()
+            if is_wanted(one.vip)
+            for service, _ in one.services
+        }
+        for some in (before, after)
+    )
+    for endpoint in old:
+        del services[endpoint]
+    services |= new
+    return old != new

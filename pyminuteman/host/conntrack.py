@@ -16,6 +16,12 @@ def open_netfilter(netns: str | None) -> socket.socket:
     return netlink.open_socket(netlink.NETFILTER, netns)
 
 
+def load_module(netns: str | None = None) -> None:
+    """Make the kernel load nf_conntrack_netlink now (nfnetlink_rcv_msg). The first rescue would wait up to 0.3 s for that."""
+    with suppress(OSError, HostSetupError), open_netfilter(netns) as netfilter:  # the first deletion reports what is wrong
+        netlink.ask(netfilter, nfnetlink.count_flows())
+
+
 def delete_flows(
     family: int, protocol: int, is_stale: Callable[[Flow], bool], *, unanswered: bool, netns: str | None = None
 ) -> list[Flow]:

@@ -18,7 +18,7 @@ LOG: Final = 4 << 8
 """The subsystems, as the high byte of a message's type."""
 _SUBHEADER: Final = Struct(">BBH")
 
-_CT_GET, _CT_DELETE = 1, 2
+_CT_GET, _CT_DELETE, _CT_GET_STATS = 1, 2, 5
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE, _FILTER, _STATUS_MASK = 1, 2, 3, 12, 18, 25, 26
 _TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
 _SEEN_REPLY: Final = 1 << 1
@@ -83,6 +83,11 @@ def list_flows(family: int, protocol: int, *, unanswered: bool) -> bytes:
     if unanswered:
         body += attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, _SEEN_REPLY.to_bytes(4))
     return request(CONNTRACK | _CT_GET, body, flags=DUMP, family=family)
+
+
+def count_flows() -> bytes:
+    """Encode a request for the number of entries, which costs the kernel nothing."""
+    return request(CONNTRACK | _CT_GET_STATS, b"", flags=ACKNOWLEDGE)
 
 
 def get_flow(flow: Flow) -> bytes:

@@ -5,9 +5,9 @@ This is the only place that weighs a VIP's backends against each other. It knows
 *Proof* is a refusal, a failed health check, ten seconds of silence, or an operator's order. It takes a backend out, whatever
 becomes of the others.
 
-*Doubt* is a probe without an answer, a suspicion by gossip, or the waiting time after a flap. It only steers connections
-towards backends that look better. So it never closes a VIP, never switches to backups, and never takes out the last usable
-backend.
+*Doubt* is a probe without an answer, a suspicion by gossip, the waiting time after a flap, or what clients meet. It only steers
+connections towards backends that look better. So it never closes a VIP, never switches to backups, and never takes out the last
+usable backend.
 """
 
 from __future__ import annotations
@@ -26,6 +26,10 @@ class Trouble(IntEnum):
     NONE = 0
 
     # Doubts
+    ON_TRIAL = auto()
+    """It was lagging, and may have one connection."""
+    LAGGING = auto()
+    """It serves this host's clients worse than its siblings do."""
     STRAINED = auto()
     """It answers, but has missed probes lately, as a server does whose queue is full."""
     FLAPPING = auto()
@@ -76,10 +80,11 @@ class Candidate(NamedTuple):
 
 
 class Choice(NamedTuple):
-    """The backends that take new connections, and those that only stand by, although nothing worse speaks against them."""
+    """The backends that take new connections, those that only stand by, and those that are passed over because they lag."""
 
     used: Sequence[Candidate]
     standing_by: Sequence[Candidate] = ()
+    lagging: Sequence[Candidate] = ()
 
 
 def choose(candidates: Sequence[Candidate], settings: VIPSettings, is_near: Callable[[Backend], bool] | None) -> Choice:
@@ -89,9 +94,13 @@ def choose(candidates: Sequence[Candidate], settings: VIPSettings, is_near: Call
     if not group:
         return Choice(()) if settings.refuses else _last_resort(wanted)
     used = _without_doubtful(group, wanted, settings)
+    lagging = _lagging(used, group)
+    if lagging:
+        passed_over = set(map(id, lagging))
+        used = [one for one in used if id(one) not in passed_over]
     if is_near is None:
-        return Choice(used)
-    return _nearest(used, candidates, is_near)
+        return Choice(used, lagging=lagging)
+    return _nearest(used, candidates, is_near)._replace(lagging=lagging)
 
 
 def _group_in_charge(wanted: Sequence[Candidate], settings: VIPSettings) -> list[Candidate]:
@@ -131,6 +140,12 @@ def _without_doubtful(group: Sequence[Candidate], wanted: Sequence[Candidate], s
         return answering
     least = min(one.trouble for one in group)
     return [one for one in group if one.trouble is least]
+
+
+def _lagging(used: Sequence[Candidate], group: Sequence[Candidate]) -> list[Candidate]:
+    """Those to pass over. Clients can cause that, so half of the group stays in use, whatever other doubts there are."""
+    room = len(used) - (len(group) + 1) // 2
+    return [one for one in used if Trouble.NONE < one.trouble <= Trouble.LAGGING][: max(0, room)]
 
 
 def _nearest(used: Sequence[Candidate], candidates: Sequence[Candidate], is_near: Callable[[Backend], bool]) -> Choice:

@@ -53,6 +53,8 @@ class Reason(StrEnum):
     UNHEALTHY = "it fails its health check"
     EJECTED = "connections from this host to it fail"
     WAITING = "it has been out, and must answer this host's probes before it returns"
+    LAGGING = "it accepts connections from this host, but does not answer them as the other backends do"
+    UNREACHABLE = "datagrams from this host to it are refused, or its host cannot be reached"
     SUSPECT = "its host has fallen silent"
     DOWN = "its host is out of reach"
     OTHER_FAMILY = "it is not of the VIP's address family"
@@ -284,7 +286,9 @@ def _destinations(
             continue
         exclusion = left_out.exclusion(one)
         exclusions.append(exclusion)
-        if exclusion.held:
+        if left_out.is_on_trial(one):
+            destinations.append(replace(row, upper_threshold=1))  # see pyminuteman.controller.kernel.trials
+        elif exclusion.held:
             destinations.append(_row(row.address, row.port, 0, row.forward))
     return tuple(destinations), failed
 
@@ -332,6 +336,10 @@ class _LeftOut:
         self._of_best_host = min((one.of_host for one in choice.used), default=Trouble.NONE)
         self._uses_backups = any(one.backend.backup for one in choice.used)
         self._standing_by = {id(one) for one in choice.standing_by}
+        self._lagging = {id(one) for one in choice.lagging}
+
+    def is_on_trial(self, one: Candidate) -> bool:
+        return one.trouble is Trouble.ON_TRIAL and id(one) in self._lagging
 
     def exclusion(self, one: Candidate) -> Exclusion:
         vip, backend = self._vip, one.backend
@@ -344,6 +352,8 @@ class _LeftOut:
             detail = "it has another role"
         elif reason in {Reason.SUSPECT, Reason.DOWN}:
             detail = backend.agent or backend.address
+        elif self.is_on_trial(one):
+            is_held, detail = True, "it may have one connection, as a trial"
         return Exclusion(vip.key, backend.key, is_held, reason, detail, is_cut, has_role)
 
     def _reason(self, one: Candidate) -> Reason:
@@ -351,6 +361,8 @@ class _LeftOut:
             return _REASON_OF[one.of_host]
         if not one.destination.weight:
             return self._adjustments.weigh(self._vip.key, one.backend)[1]
+        if id(one) in self._lagging:
+            return Reason.LAGGING if self._vip.key.protocol is Protocol.TCP else Reason.UNREACHABLE
         if id(one) in self._standing_by:
             is_replaced = self._uses_backups and not one.backend.backup
             return Reason.REPLACED if is_replaced else Reason.FAR

@@ -25,8 +25,8 @@ STEPS: Final = 10
 _UNWEIGHTED: Final = frozenset({"rr", "lc"})
 _COUNTING: Final = frozenset({"wlc", "lc", "sed", "nq"})
 """They choose by connections alone. ``twos`` draws lots, and the others are meant to keep to one backend."""
-_STAYS_WARM: Final = frozenset({Reason.SUSPECT, Reason.FAR})
-"""The backend has not restarted if it is out only for these reasons."""
+_STAYS_WARM: Final = frozenset({Reason.SUSPECT, Reason.FAR, Reason.LAGGING})
+"""The backend need not have restarted if it is out only for these reasons."""
 
 
 def kernel_scheduler(settings: VIPSettings) -> str:

@@ -67,6 +67,7 @@ class _HealthNews:
         self._steering = steering
         self._unhealthy: dict[str, str] = {}
         self._ejected: set[BackendKey] = set()
+        self._lagging: set[str] = set()
 
     def lines(self, results: Results) -> list[str]:
         """What has changed since the last call."""
@@ -80,7 +81,10 @@ class _HealthNews:
         lines += [f"{name} is healthy again" for name in self._unhealthy if name in named and name not in unhealthy]
         lines += [f"{key} is ejected: {states.probes.backends[key].reason}" for key in sorted(ejected - self._ejected)]
         lines += [f"{key} answers again" for key in sorted(self._ejected - ejected) if self._answers(key)]
-        self._unhealthy = unhealthy
+        lagging = {f"{key} of {vip}" for vip, key in states.lagging if not states.table.takes_connections(vip, key)}
+        lines += [f"{name} is passed over: it serves worse than the others" for name in sorted(lagging - self._lagging)]
+        lines += [f"{name} is no longer passed over" for name in sorted(self._lagging - lagging)]
+        self._unhealthy, self._lagging = unhealthy, lagging
         self._ejected = ejected | {key for key in self._ejected if states.table.vips_with(key) and not self._answers(key)}
         return lines
 

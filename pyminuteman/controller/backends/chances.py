@@ -22,12 +22,12 @@ from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.nudges import WAIT_SECONDS, Nudges
-from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.states import BackendStates, is_watched
 from pyminuteman.health.results import Result
 from pyminuteman.host.nfnetlink import RawEndpoint
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
-from pyminuteman.ipvs import ForwardingMethod, Protocol
+from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
 
@@ -261,5 +261,4 @@ class Chances:
 
 def has_second_chance(vip: VIP) -> bool:
     """Whether the VIP's failing connections are reported and retried."""
-    settings = vip.settings
-    return vip.key.protocol is Protocol.TCP and settings.forward is ForwardingMethod.MASQUERADE and settings.second_chance
+    return vip.key.protocol is Protocol.TCP and is_watched(vip)

@@ -10,6 +10,7 @@ from typing import Final, NoReturn
 
 import trio
 
+from pyminuteman.controller.backends.laggards import Laggards
 from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.signs_of_life import SignOfLife
 from pyminuteman.controller.backends.states import BackendStates
@@ -51,12 +52,17 @@ class Prober:
     """The probes of one table's backends. For use in one trio loop.
 
     Attributes:
+        laggards: Takes the samples of all network namespaces. Call :meth:`review_samples` after giving it some.
         listeners: Called when a result may change a decision.
+        sample_readers: Called to give ``laggards`` the samples that are waiting.
     """
 
     def __init__(self, table: DesiredTable, *, make_check: Callable[[Probe], Check] = check_of) -> None:
         self.states = BackendStates(table, Probes(Random()))  # noqa: S311 - jitter
+        self.laggards = Laggards(self.states)
+        self._reviewing = trio.CancelScope()
         self.listeners: list[Callable[[], object]] = []
+        self.sample_readers: list[Callable[[], object]] = []
         self._make_check = make_check
         self._running = 0
         self._deadlines: Timetable[_Run] = Timetable()
@@ -71,9 +77,22 @@ class Prober:
         """Tell the listeners of news that no probe has brought."""
         self._tell(is_news=True)
 
+    def review_samples(self) -> None:
+        self._tell(is_news=self.laggards.review(trio.current_time()))
+        self._reviewing.deadline = self.laggards.due
+
+    async def _review_when_due(self) -> NoReturn:
+        while True:
+            with trio.move_on_at(self.laggards.due) as self._reviewing:
+                await trio.sleep_forever()
+            for read in self.sample_readers:  # or a connection that was answered a moment ago would look overdue
+                read()
+            self.review_samples()
+
     async def run(self) -> NoReturn:
         """Probe until cancelled."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._review_when_due)
             try:
                 while True:
                     self._start_due(nursery)

@@ -3,7 +3,8 @@
 A probe is the beginning of one TCP connection. Times are seconds of a monotonic clock.
 
 1. A backend is probed when something gives a reason, and regularly only while it is watched, strained or out.
-2. One refusal is a result. Silence takes two probes in a row, since a packet may be lost.
+2. One refusal is a result. Silence takes two probes in a row, since a packet may be lost. A client's overdue SYN counts as
+   the first.
 3. A probe waits twice the last measured round trip. After that it counts as missed, but goes on listening. A late answer is
    still an answer, and is no flap.
 4. A silence that ends soon is a *lapse*. An overloaded server has many and a dead one has none, so after a lapse it takes
@@ -147,6 +148,9 @@ class Probes:
             probes.reason = reason
             probes.checked_at = at
             self.ask(key, at)
+
+    def note_lost_syn(self, key: BackendKey, now: float) -> None:
+        self.backends[key].syn_lost_at = now
 
     def limit_own_path(self, key: BackendKey, until: float) -> None:
         """Let a probe without the HTTP path of :meth:`doubt` be enough from this time on."""
@@ -328,6 +332,8 @@ def _probe_of_host(probes: HostProbes, now: float, timeout_seconds: float) -> Pr
 def _may_be_a_lost_packet(probes: BackendProbes) -> bool:
     """Whether a silent probe must be repeated before it counts."""
     if probes.is_repeating or probes.fails:
+        return False
+    if probes.syn_lost_at > probes.answered_at:
         return False
     # After a lapse, a client's lost packet and a probe's are no coincidence. A repeat would often find room in a full queue.
     return not (probes.lapses and probes.is_asked_for)

@@ -55,6 +55,7 @@ class BackendProbes(Scheduled):
         own_path: The HTTP path that it must pass while ``must_prove``, until ``own_path_until``.
         silent_seconds: For how long probes have seen its present silence. Time in which this process stood still is left out.
         has_strained_sibling: Whether another backend of one of its VIPs had lapses when this silence was still short.
+        syn_lost_at: When a client's SYN was last overdue.
         returned_at: When it last passed a probe after a failure.
         is_on_probation: Whether it answers, but not yet for long enough.
         is_flap: Whether its present failure may count as a flap.
@@ -73,6 +74,7 @@ class BackendProbes(Scheduled):
     own_path_until: float = -inf
     silent_seconds: float = 0.0
     has_strained_sibling: bool = False
+    syn_lost_at: float = -inf
     lapses: int = 0
     lapsed_at: float = -inf
     returned_at: float = -inf

@@ -3,17 +3,20 @@
 What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choice`. A new kind of
 evidence is a field of :class:`Evidence` and a function that grades it. The worst grade counts.
 
-A client's failing connection is no evidence. It only makes this host probe, so no client can get a good backend taken out.
+A client's failing connection only makes this host probe. How its accepted connections fare is the weakest doubt, and no more.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.controller.backends.comparison import Lag
 from pyminuteman.controller.backends.records import BackendProbes
 from pyminuteman.health.results import Result
 from pyminuteman.vips.choice import Trouble
+
+_OF_LAG: Final = {None: Trouble.NONE, Lag.ON_TRIAL: Trouble.ON_TRIAL, Lag.PASSED_OVER: Trouble.LAGGING}
 
 
 class Siblings(NamedTuple):
@@ -34,6 +37,7 @@ class Evidence(NamedTuple):
         is_reported: Whether another node reports that it fails its default check.
         rise: The probes in a row that refute such a report.
         probes: This host's, if there are any.
+        lag: Where it stands if it serves this host's clients worse than its siblings do.
         is_host_silent: Whether its host has a daemon, and has ignored this host's probe.
         is_host_dead: Whether its host has no daemon, and has shown no sign of life for ten seconds.
         admission: The grade that it has while it waits for the first result of its check.
@@ -53,6 +57,7 @@ class Evidence(NamedTuple):
     rise: int = 1
     probes: BackendProbes | None = None
     siblings: Siblings = Siblings()
+    lag: Lag | None = None
     is_host_silent: bool = False
     is_host_dead: bool = False
     admission: Trouble = Trouble.NONE
@@ -74,7 +79,7 @@ def grade(evidence: Evidence) -> Grade:
     is_unhealthy = of_checks.is_proof or of_probes is Trouble.UNHEALTHY
     if of_checks is Trouble.ACCUSED and of_probes is Trouble.SILENT:
         of_probes = Trouble.NONE  # it is the same silence, and the check is the better explanation
-    return Grade(max(of_checks, of_probes, _of_host(evidence), evidence.admission), is_unhealthy)
+    return Grade(max(of_checks, of_probes, _of_host(evidence), _OF_LAG[evidence.lag], evidence.admission), is_unhealthy)
 
 
 def _of_host(evidence: Evidence) -> Trouble:

@@ -15,6 +15,7 @@ from typing import Final
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends import roles, rule, siblings
+from pyminuteman.controller.backends.comparison import Lag
 from pyminuteman.controller.backends.hosts import Gossip, HostNews, HostStates
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.records import DEAD_SECONDS, BackendProbes
@@ -74,6 +75,7 @@ class BackendStates:
         ejections: How often each backend has been ejected from each VIP.
         retried: The connections to each backend that got a second chance.
         again_at: When to decide again without any news.
+        lagging: An input: see :mod:`~pyminuteman.controller.backends.laggards`.
         shares_paths_of_clients: Cleared by a caller in another network namespace. Probes then only confirm its own checks.
     """
 
@@ -87,6 +89,7 @@ class BackendStates:
         self.retried: Counter[BackendKey] = Counter()
         self.ejections_total = 0
         self.again_at = inf
+        self.lagging: Mapping[Pair, Lag] = {}
         self.shares_paths_of_clients = True
         self._known = Knowledge()
         self._last = Adjustments()
@@ -241,6 +244,7 @@ class BackendStates:
         keys.update(key for key, probes in self.probes.backends.items() if rule.has_anything_to_grade(probes))
         pairs = [(vip, key) for key in keys for vip in self.table.vips_with(key)]
         pairs += self._reports
+        pairs += (pair for pair in self.lagging if pair[0] in self.table.vips_with(pair[1]))
         pairs += (pair for pair, found in self._known.of_vips.items() if found.verdict is Verdict.BAD)
         for address in self.hosts.silent:
             on_host = self.table.backends_on(address)
@@ -266,6 +270,7 @@ class BackendStates:
             rise=self.probes.policy.rise,
             probes=self.probes.backends.get(key),
             siblings=of_siblings,
+            lag=self.lagging.get(pair),
             is_host_silent=is_udp and self.table.backend(vip.key, key).agent in self.hosts.silent,
             is_host_dead=key in self.hosts.dead_without_daemon and vip.key.protocol is Protocol.TCP,
             admission=known.unadmitted.get(pair, Trouble.NONE),
@@ -340,13 +345,22 @@ class BackendStates:
             earliest = probes.checked_at + pause * (1 + 0.5 * probes.jitter)
             self.probes.ask(backend.key, max(now, earliest))
 
+    def suspect_early(self, vip: VIP, backend: Backend, now: float) -> None:
+        """Probe because a client's SYN is overdue. That is one lost packet, so one silent probe decides."""
+        probes = self._probes_of(vip, backend)
+        if not probes.lapses and not probes.fails:
+            self.probes.note_lost_syn(backend.key, now)
+            self.suspect(vip, [backend], Result.REFUSED, now)  # as urgently as after a refusal, since a client is waiting
+
     def usable(self, vip: VIP, like: str) -> list[Backend]:
         """The backends that could take a connection, in the family of the address ``like``."""
-        return [
-            backend for backend in vip.backends if (":" in backend.address) == (":" in like) and self._may_use(vip, backend)
-        ]
+        return [backend for backend in vip.backends if (":" in backend.address) == (":" in like) and self.may_use(vip, backend)]
 
-    def _may_use(self, vip: VIP, backend: Backend) -> bool:
+    def is_failing(self, vip: VIPKey, key: BackendKey) -> bool:
+        """Whether more than a moment's strain spoke against a backend at the last decision."""
+        return self._last.troubles.get((vip, key), Trouble.NONE) > Trouble.OVERLOADED
+
+    def may_use(self, vip: VIP, backend: Backend) -> bool:
         if not self._is_up(backend):
             return False
         weight, _ = self._known.operator.weigh(vip.key, backend)
@@ -424,6 +438,11 @@ class BackendStates:
 
     def _is_up(self, backend: Backend) -> bool:
         return backend.agent not in self.hosts.reach
+
+
+def is_watched(vip: VIP) -> bool:
+    """Whether the packet filter reports how a VIP's connections fare."""
+    return vip.settings.second_chance and not _is_routed(vip)
 
 
 def _is_routed(vip: VIP) -> bool:

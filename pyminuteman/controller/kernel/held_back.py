@@ -40,6 +40,8 @@ _KNOWN_OUT: Final = frozenset(
         Reason.UNHEALTHY,
         Reason.EJECTED,
         Reason.WAITING,
+        Reason.LAGGING,
+        Reason.UNREACHABLE,
         Reason.UNCHECKED,
         Reason.SUSPECT,
         Reason.DOWN,

@@ -25,6 +25,7 @@ from pyminuteman.controller.kernel.consent import Consent
 from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_endpoints, with_consent, with_names_of
 from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
+from pyminuteman.controller.kernel.trials import Trials
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.ipvs import (
@@ -140,6 +141,7 @@ class KernelSync:
         self._unsettled = Unsettled()
         self._losses = Losses()
         self._consent = Consent(ledger)
+        self._trials = Trials()
         self._served: frozenset[ServiceKey] = frozenset()
         self._last: _LastSync | None = None  # set only by a clean sync
         # Results of earlier syncs, for the services that a partial sync skips.
@@ -182,6 +184,7 @@ class KernelSync:
         self._dead = state.dead
         before, changed = differing(known if default == was_default else {}, state.resolutions)
         self._expected = default, state.resolutions
+        self._trials.follow(before.values(), changed.values())
         for resolution in before.values() if self._cut else ():
             for service, _ in resolution.services:
                 self._cut.pop(service.key, None)
@@ -332,7 +335,7 @@ class KernelSync:
             foreign += tuple(key for key, errno in not_created.items() if errno == EEXIST)
             ledger_error = self._strike(not_created)
             failure = failure or ledger_error
-        target = self._target(table, {**services, **leaving}, losses)
+        target = self._target(table, {**self._trials.apply(table, services), **leaving}, losses)
         try:
             report = table.converge(target, audit=False, only=part.keys, on_cut=self._on_cut)
         except ApplyError as error:  # the rest was applied, and the host must follow it

@@ -96,8 +96,8 @@ class RetryFilter:
     def _write(self, services: frozenset[RawEndpoint]) -> None:
         if self._is_certain and services == self._services:
             return
-        # After a failure or an outside change, port 0 makes each IP version that may have rules count as changed.
-        before = self._services if self._is_certain else {(address, 0) for address, _ in self._services}
+        # After a failure or an outside change, port -1 makes each IP version that may have rules count as changed.
+        before = self._services if self._is_certain else {(address, -1) for address, _ in self._services}
         self._is_certain, self._services = False, self._services | services
         reasons = []
         for tool in self._tools:

@@ -6,6 +6,7 @@ kernel has (``CONFIG_NETFILTER_NETLINK_GLUE_CT``), and the backend is enough.
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -14,11 +15,13 @@ from pyminuteman.host.nfnetlink import RawEndpoint
 
 COPY_BYTES: Final = 160
 """Enough for an ICMP error with the longest IPv4 headers, and the ports of the packet that it quotes."""
-_TCP: Final = 6
+_TCP, _UDP = 6, 17
 _ICMP: Final = frozenset({1, 58})
 _ICMP_HEADER_BYTES: Final = 8
 _PORTS: Final = Struct(">HH")
-_SEQUENCE, _FLAGS, _RST = slice(4, 8), slice(13, 14), 0x04
+_SEQUENCE, _DATA_OFFSET, _FLAGS = slice(4, 8), 12, slice(13, 14)
+_FIN, _SYN, _RST, _ACK = 0x01, 0x02, 0x04, 0x10
+_TCP_HEADER_BYTES: Final = 20
 
 
 class Attempt(NamedTuple):
@@ -26,6 +29,60 @@ class Attempt(NamedTuple):
 
     client: RawEndpoint
     server: RawEndpoint
+
+
+class SegmentKind(Enum):
+    """What a sampled packet does."""
+
+    SYN = auto()
+    SYN_ACK = auto()
+    DATA = auto()
+    FIN = auto()
+    RESET = auto()
+    UNREACHABLE = auto()
+    """It is an ICMP error about a UDP datagram, and its sender is the endpoint that cannot be reached."""
+
+
+class Segment(NamedTuple):
+    """A sampled packet."""
+
+    kind: SegmentKind
+    sender: RawEndpoint
+    receiver: RawEndpoint
+
+
+def segment_of(packet: bytes, *, is_own: bool) -> Segment | None:
+    """Read a sampled packet; None if it says nothing. ``is_own`` tells whether this host has made it."""
+    protocol, source, destination, rest = _ip(packet)
+    if protocol in _ICMP:
+        return _unreachable(rest[_ICMP_HEADER_BYTES:], None if is_own else source)
+    if protocol != _TCP or len(rest) < _TCP_HEADER_BYTES:
+        return None
+    sender, receiver = zip((source, destination), _PORTS.unpack_from(rest), strict=True)
+    # The copy is cut short, so the IP header must tell the length. It says 0 for a packet above 64 KiB (BIG TCP).
+    size = int.from_bytes(packet[4:6]) if ":" in source else int.from_bytes(packet[2:4]) - (packet[0] & 0xF) * 4
+    kind = _kind(int.from_bytes(rest[_FLAGS]), has_data=size != (rest[_DATA_OFFSET] >> 4) * 4)
+    return None if kind is None else Segment(kind, sender, receiver)
+
+
+def _kind(flags: int, *, has_data: bool) -> SegmentKind | None:
+    if flags & _RST:
+        return SegmentKind.RESET
+    if flags & _SYN:
+        return SegmentKind.SYN_ACK if flags & _ACK else SegmentKind.SYN
+    if has_data:
+        return SegmentKind.DATA
+    return SegmentKind.FIN if flags & _FIN else None
+
+
+def _unreachable(quoted: bytes, reporter: str | None) -> Segment | None:
+    protocol, source, destination, rest = _ip(quoted)
+    if protocol != _UDP or len(rest) < _PORTS.size:
+        return None
+    if reporter not in {None, destination}:
+        return None  # anybody can send such an error, so only the backend's host and this one are believed
+    client, server = zip((source, destination), _PORTS.unpack_from(rest), strict=True)
+    return Segment(SegmentKind.UNREACHABLE, server, client)
 
 
 def attempt_of(packet: bytes) -> Attempt | None:

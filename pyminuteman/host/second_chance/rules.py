@@ -10,6 +10,11 @@ They are at the priority of ``mangle``, after conntrack and before IPVS sees a r
 - **A SYN that this host drops itself.** Its entry is never confirmed (nf_confirm is the last hook), so SYNs are noted when IPVS
   sends them, and forgotten when they reach postrouting.
 
+A *sample* of the connections gets a conntrack label. Of those, the SYN and its answer are logged, and then the backend's first
+data, FIN or reset, which sets a second label. Until then, the client's FIN or reset is logged too. A backend on this host may
+get a SYN that never reaches postrouting, so its connections are drawn at its answer. If there are UDP services, ICMP errors
+are logged with the samples. Logging never delays a packet.
+
 The carriers of our own nudges are queued too (:mod:`~pyminuteman.host.second_chance.carriers`).
 
 The rules belong to the process that listens, and are apart from those of host set-up: a kernel that lacks one of their modules
@@ -42,7 +47,14 @@ _REMEMBERED_MAX: Final = 16384
 """More than the rate limit lets in. That matters to hashlimit, which drops the packet when its table is full."""
 _LABEL: Final = 113
 """One of conntrack's 128 label bits. It is set only on connections that an ICMP error has refused."""
+_SAMPLE_LABELS: Final = 96
+"""From this bit on, each slot has two: for a sampled connection, and for one whose backend has been heard since."""
+_SAMPLES_PER_SECOND, _SAMPLES_OF_A_BACKEND = 200, 20
+_ERRORS_PER_SECOND: Final = 100
+DATAGRAMS: Final = {4: ("0.0.0.0", 0), 6: ("::", 0)}  # noqa: S104 - nothing is bound
+"""Among the services, these stand for all UDP services of an IP version."""
 _SERVICE: Final = re.compile(r"--ctorigdst ([0-9a-f.:]+)\S* --ctorigdstport (\d+)")
+_SYN_ACK: Final = "-p tcp --tcp-flags SYN,ACK,RST SYN,ACK"
 _HOOKS: Final = ("input", "forward", "output")
 
 
@@ -52,6 +64,19 @@ def queue_number(slot: int) -> int:
     It is far from 0, where other programs begin.
     """
     return GOSSIP_PORT + slot
+
+
+def sample_group(slot: int) -> int:
+    """The number of the log group of a slot's samples."""
+    return queue_number(slot) + len(SLOTS)
+
+
+def _labels(slot: int) -> tuple[int, int]:
+    return _SAMPLE_LABELS + 2 * slot, _SAMPLE_LABELS + 2 * slot + 1
+
+
+def _of_tcp(services: Collection[RawEndpoint], version: int) -> list[RawEndpoint]:
+    return [service for service in of_version(services, version) if service != DATAGRAMS[version]]
 
 
 def of_version(services: Collection[RawEndpoint], version: int) -> list[RawEndpoint]:
@@ -83,23 +108,28 @@ def nft_install(slot: int, services: Collection[RawEndpoint]) -> str:
             f"add set {table} services{version} {{ type {endpoint_type}; }}",
             f"add set {table} refused{version} {{ type {endpoint_type} . {endpoint_type}; {brief} }}",
             f"add set {table} unsent{version} {{ type {endpoint_type}; {brief} }}",
+            f"add set {table} sampled{version} {{ type {endpoint_type}; {brief} }}",
             f"flush set {table} services{version}",
         ]
-        if elements := [f"{address} . {port}" for address, port in of_version(services, version)]:
+        if elements := [f"{address} . {port}" for address, port in _of_tcp(services, version)]:
             lines.append(f"add element {table} services{version} {{ {', '.join(elements)} }}")
-    for name, rules in _nft_chains(slot).items():
+    for name, rules in _nft_chains(slot, services).items():
         hook = f" {{ type filter hook {name} priority -150; }}" if name in {*_HOOKS, "postrouting"} else ""
         lines += [f"add chain {table} {name}{hook}", f"flush chain {table} {name}"]
         lines += [f"add rule {table} {name} {rule}" for rule in rules]
     return "".join(f"{line}\n" for line in lines)
 
 
-def _nft_chains(slot: int) -> dict[str, list[str]]:
+def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[str]]:
     """The rules by chain; each chain comes before those that lead to it."""
     number, syn = queue_number(slot), "tcp flags & (syn | ack | rst) == syn"
     limit = f"limit rate {_REFUSALS_PER_SECOND}/second burst {_REFUSALS_PER_SECOND} packets"
     log = f"limit rate {_SYNS_PER_SECOND}/second burst {_SYNS_PER_SECOND} packets log group {number}"
-    refusals, repeats, sending, sent = [], [], [], []
+    refusals, repeats, sending, sent, answering, errors = [], [], [], [], [], []
+    syn_ack = "tcp flags & (syn | ack | rst) == syn | ack"
+    (sampled, heard), sample = _labels(slot), f"log group {sample_group(slot)}"
+    few = f"limit rate {_SAMPLES_PER_SECOND}/second burst {_SAMPLES_PER_SECOND} packets"
+    of_each = f"limit rate {_SAMPLES_OF_A_BACKEND}/second burst {_SAMPLES_OF_A_BACKEND} packets"
     for version, ip, icmp, unreachable in (
         (4, "ip", "icmp", "icmp type destination-unreachable icmp code != frag-needed"),
         (6, "ip6", "ipv6-icmp", "icmpv6 type destination-unreachable"),
@@ -120,8 +150,23 @@ def _nft_chains(slot: int) -> dict[str, list[str]]:
             f"meta l4proto tcp {chosen} add @unsent{version} {{ {client} }}",
         ]
         sent.append(f"{syn} {client} @unsent{version} delete @unsent{version} {{ {client} }}")
-    opening = ["ct status & assured == 0 jump opening"]
+        backends, label = f"@sampled{version}", f"{few} ct label set {sampled}"
+        draw = f"update {backends} {{ {ip} daddr . tcp dport {of_each} }}"
+        sent.append(f"{syn} ct status & confirmed == 0 {ours} {draw} {label} {sample}")
+        answering.append(f"{syn_ack} {ours} update {backends} {{ {ip} saddr . tcp sport {of_each} }} {label}")
+        if DATAGRAMS[version] in services:
+            errors.append(f"meta l4proto {icmp} {unreachable} limit rate {_ERRORS_PER_SECOND}/second {sample}")
+    sampling = [f"ct label {sampled} jump unheard", *errors]
+    opening = [*sampling, "ct status & assured == 0 jump opening"]
     return {
+        "answering": [f"ct label {sampled} return", *answering],
+        "unheard": [
+            f"ct label {heard} return",
+            'iif "lo" return',
+            f"ct direction original tcp flags & (fin | rst) != 0 {few} {sample}",
+            f"ct direction reply tcp flags & syn == syn {sample}",
+            f"ct direction reply tcp flags & (psh | fin | rst) != 0 ct label set {heard} {sample}",
+        ],
         "refusals": refusals,
         "repeats": repeats,
         "sending": sending,
@@ -134,6 +179,8 @@ def _nft_chains(slot: int) -> dict[str, list[str]]:
         "input": opening,
         "forward": opening,
         "output": [
+            f"{syn_ack} jump answering",
+            *sampling,
             "ct status & assured == assured accept",
             f"meta mark {RESET_MARK:#x} tcp dport {number} queue num {number} bypass",
             f"{syn} ct status & confirmed == 0 goto sending",
@@ -149,7 +196,7 @@ def nft_is_whole(slot: int, services: Collection[RawEndpoint], listing: Mapping[
     sets = [item["set"] for item in items if item.get("set", {}).get("name", "").startswith("services")]
     endpoints = (element["concat"] for one in sets for element in one.get("elem", ()))
     there = sum("rule" in item for item in items), {(canonical_address(address), int(port)) for address, port in endpoints}
-    return there == (sum(map(len, _nft_chains(slot).values())), set(services))
+    return there == (sum(map(len, _nft_chains(slot, services).values())), set(services).difference(DATAGRAMS.values()))
 
 
 # iptables
@@ -165,7 +212,8 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
         icmp, unreachable = "-p icmp", "-m icmp --icmp-type destination-unreachable -m icmp ! --icmp-type fragmentation-needed"
     else:
         icmp, unreachable = "-p ipv6-icmp", "-m icmp6 --icmpv6-type destination-unreachable"
-    syn, confirmed = "-p tcp --tcp-flags SYN,ACK,RST SYN", "-m conntrack --ctstatus CONFIRMED"
+    syn = "-p tcp --tcp-flags SYN,ACK,RST SYN"
+    confirmed, unconfirmed = "-m conntrack --ctstatus CONFIRMED", "-m conntrack ! --ctstatus CONFIRMED"
     limit = f"-m limit --limit {_REFUSALS_PER_SECOND}/second --limit-burst {_REFUSALS_PER_SECOND}"
     once = (
         f"-m hashlimit --hashlimit-name {name} --hashlimit-mode srcip,srcport,dstip,dstport --hashlimit-burst 1 "
@@ -173,6 +221,9 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
         f"--hashlimit-htable-size 2048 --hashlimit-htable-max {_REMEMBERED_MAX}"
     )
     queue, unsent = f"-j NFQUEUE --queue-num {number} --queue-bypass", f"-m recent --name {name} --rdest"
+    (sampled, heard), sample = _labels(slot), f"-j NFLOG --nflog-group {sample_group(slot)}"
+    few = f"-m limit --limit {_SAMPLES_PER_SECOND}/second --limit-burst {_SAMPLES_PER_SECOND}"
+    errors = f"{icmp} {unreachable} -m limit --limit {_ERRORS_PER_SECOND}/second {sample}"
     return {
         chain: [
             "-i lo -j RETURN",  # it has been seen in OUTPUT
@@ -185,9 +236,13 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
         ],
         f"{chain}-VIPS": [
             f"-m conntrack --ctproto tcp --ctorigdst {address} --ctorigdstport {port} -g {chain}-REPORT"
-            for address, port in of_version(services, version)
+            for address, port in _of_tcp(services, version)
         ],
         f"{chain}-REPORT": [
+            f"{_SYN_ACK} {_of_each(name + 'a', 'srcip,srcport')} {few} -m connlabel --label {sampled} --set",
+            f"{_SYN_ACK} -j RETURN",
+            # A new SYN that is no longer noted as unsent has come from postrouting.
+            f"{syn} {unconfirmed} -m recent --name {name} --rdest ! --rcheck -g {chain}-DRAWN",
             (
                 f"{syn} -m limit --limit {_SYNS_PER_SECOND}/second --limit-burst {_SYNS_PER_SECOND} "
                 f"-j NFLOG --nflog-group {number}"
@@ -198,19 +253,52 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
             f"{icmp} {confirmed} {limit} -m connlabel --label {_LABEL} --set {queue}",
             f"{limit} {once} {queue}",
         ],
-        f"{chain}-SENT": [f"-m ipvs --ipvs {unsent} --remove"],
+        f"{chain}-SENT": [
+            f"-m ipvs --ipvs {unsent} --remove",
+            # The limits come before the search among the services, which takes a rule for each.
+            f"{unconfirmed} -m ipvs --ipvs {_of_each(name + 's', 'dstip,dstport')} {few} -g {chain}-VIPS",
+        ],
+        f"{chain}-DRAWN": [f"-m connlabel --label {sampled} --set {sample}"],
+        f"{chain}-OWN": [f"-m connlabel ! --label {sampled} {limit} -g {chain}-VIPS"],
+        f"{chain}-UNHEARD": [
+            "-i lo -j RETURN",
+            f"-p tcp ! --tcp-flags FIN,RST NONE -m conntrack --ctdir ORIGINAL {few} {sample}",
+            "-m conntrack --ctdir ORIGINAL -j RETURN",
+            f"-p tcp --tcp-flags SYN SYN {sample}",
+            f"-p tcp ! --tcp-flags PSH,FIN,RST NONE -m connlabel --label {heard} --set {sample}",
+        ],
+        f"{chain}-ICMP": [errors] if DATAGRAMS[version] in services else [],
     }
 
 
-def _jumps(slot: int) -> dict[str, str]:
-    remark = f"-m comment --comment {COMMENT}"
-    jumps = {hook.upper(): f"-m conntrack ! --ctstatus ASSURED {remark} -j {_chain(slot)}" for hook in _HOOKS}
-    return jumps | {"POSTROUTING": f"-p tcp --tcp-flags SYN,ACK,RST SYN {remark} -j {_chain(slot)}-SENT"}
+def _of_each(name: str, mode: str) -> str:
+    """The limit on the samples of one backend. Its table has room for more backends than a cluster can have."""
+    return (
+        f"-m hashlimit --hashlimit-name {name} --hashlimit-mode {mode} --hashlimit-upto {_SAMPLES_OF_A_BACKEND}/second "
+        f"--hashlimit-burst {_SAMPLES_OF_A_BACKEND} --hashlimit-htable-expire 2000 --hashlimit-htable-size 2048 "
+        f"--hashlimit-htable-max {1 << 20}"
+    )
+
+
+def _jumps(slot: int, version: int) -> list[tuple[str, str]]:
+    """The rules in the built-in chains, each with its chain."""
+    jump, (sampled, heard) = f"-m comment --comment {COMMENT} -j {_chain(slot)}", _labels(slot)
+    in_each = (
+        f"-p tcp -m connlabel --label {sampled} -m connlabel ! --label {heard} {jump}-UNHEARD",
+        f"-p {'icmp' if version == 4 else 'ipv6-icmp'} {jump}-ICMP",  # noqa: PLR2004 - IPv4
+        f"-m conntrack ! --ctstatus ASSURED {jump}",
+    )
+    return [
+        ("OUTPUT", f"{_SYN_ACK} {jump}-OWN"),
+        *((hook.upper(), rule) for hook in _HOOKS for rule in in_each),
+        ("POSTROUTING", f"-p tcp --tcp-flags SYN,ACK,RST SYN {jump}-SENT"),
+    ]
 
 
 def _jumps_there(slot: int, saved: SavedRules) -> list[tuple[str, str]]:
-    ends = (f"-j {_chain(slot)}", f"-j {_chain(slot)}-SENT")
-    return [(hook, rule) for hook in _jumps(slot) for rule in saved.get("mangle", {}).get(hook, ()) if rule.endswith(ends)]
+    ends = tuple(f"-j {chain}" for chain in _iptables_chains(slot, 4, ()))
+    hooks = (*map(str.upper, _HOOKS), "POSTROUTING")
+    return [(hook, rule) for hook in hooks for rule in saved.get("mangle", {}).get(hook, ()) if rule.endswith(ends)]
 
 
 def _mangle(lines: list[str]) -> str:
@@ -223,7 +311,7 @@ def iptables_install(slot: int, version: int, services: Collection[RawEndpoint],
     lines = [f":{chain} - [0:0]" for chain in chains]
     lines += [f"-D {hook} {rule}" for hook, rule in _jumps_there(slot, saved)]
     lines += [f"-A {chain} {rule}" for chain, rules in chains.items() for rule in rules]
-    return _mangle(lines + [f"-A {hook} {rule}" for hook, rule in _jumps(slot).items()])
+    return _mangle(lines + [f"-A {hook} {rule}" for hook, rule in _jumps(slot, version)])
 
 
 def iptables_remove(slot: int, saved: SavedRules) -> str:
@@ -237,8 +325,8 @@ def iptables_is_whole(slot: int, version: int, services: Collection[RawEndpoint]
     """Whether all jumps are there, each chain has as many rules as it should, and they are for these services."""
     there, chains = saved.get("mangle", {}), _iptables_chains(slot, version, services)
     endpoints = _SERVICE.findall("\n".join(there.get(f"{_chain(slot)}-VIPS", ())))
-    if sorted((canonical_address(address), int(port)) for address, port in endpoints) != of_version(services, version):
+    if sorted((canonical_address(address), int(port)) for address, port in endpoints) != _of_tcp(services, version):
         return False
-    return len(_jumps_there(slot, saved)) == len(_jumps(slot)) and all(
+    return len(_jumps_there(slot, saved)) == len(_jumps(slot, version)) and all(
         len(there.get(chain, ())) == len(rules) for chain, rules in chains.items()
     )

@@ -1,0 +1,110 @@
+"""Compares a backend's samples with those of its siblings. Pure. Times are seconds of a monotonic clock.
+
+1. A connection is *bad* if the backend ends it without a byte, or sends none within the limit. That is five times what the
+   siblings usually take, and at least a second.
+2. A backend *lags* if its latest connections are all bad, the siblings' record makes that no coincidence, and most of them are
+   clearly better. Long polls, idle pools and overload look bad on all backends alike, so they make none lag.
+3. It is passed over for as long as its streak has lasted, within limits. Then it is on *trial*, and gets one connection. One
+   good answer ends the streak.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from statistics import median
+from typing import Final
+
+from pyminuteman.controller.backends.samples import LIMIT_SECONDS, Outcome, Sample
+
+STREAK_MIN: Final = 3
+PAUSE_MAX_SECONDS: Final = 30.0
+TRIAL_SECONDS: Final = 5.0
+"""After this, the backend is used as usual until its next sample, since the trial's connection may not have been sampled."""
+_PAUSE_MIN_SECONDS: Final = 2.0
+_MUTE_PAUSE_SECONDS: Final = 20.0
+"""A trial of a frozen server costs a client its whole timeout. It is also of little use: a server that wakes up or is
+restarted answers or ends the connections that wait."""
+_FACTOR: Final = 5
+_COINCIDENCE: Final = 1e-5
+_RECENT_SECONDS: Final = 60.0
+
+
+class Lag(Enum):
+    """Where a backend stands that the clients' connections speak against."""
+
+    PASSED_OVER = auto()
+    ON_TRIAL = auto()
+
+
+def phase(*, since: float, tried_at: float, now: float, least_seconds: float = _PAUSE_MIN_SECONDS) -> Lag | None:
+    """Where a backend stands that has been bad since then, and was last tried at ``tried_at``."""
+    pause = min(PAUSE_MAX_SECONDS, max(least_seconds, tried_at - since))
+    if now < tried_at + pause:
+        return Lag.PASSED_OVER
+    if now < tried_at + pause + TRIAL_SECONDS:
+        return Lag.ON_TRIAL
+    return None
+
+
+def streak_of(samples: Sequence[Sample], limit_seconds: float, now: float) -> list[Sample]:
+    """A backend's bad connections since its last good one, the latest first."""
+    streak = []
+    for sample in reversed(samples):
+        is_bad = sample.is_bad(limit_seconds, now)
+        if is_bad is False:
+            break
+        if is_bad:
+            streak.append(sample)
+    return streak
+
+
+class _Sibling:
+    def __init__(self, samples: Sequence[Sample], limit_seconds: float, now: float) -> None:
+        verdicts = [(sample.began, sample.is_bad(limit_seconds, now)) for sample in samples]
+        self.good = [began for began, is_bad in verdicts if is_bad is False]
+        self.bad = [began for began, is_bad in verdicts if is_bad]
+        self.has_streak = len(streak_of(samples, limit_seconds, now)) >= STREAK_MIN
+        self.tried_at = samples[-1].began if samples else None
+
+    def is_better(self, streak: Sequence[Sample]) -> bool | None:
+        """Whether it does better than the backend with this streak. None if nothing is known of it."""
+        if self.has_streak:
+            return False
+        since = streak[-STREAK_MIN].began
+        if self.good and self.good[-1] > since:
+            return True
+        if self.bad and self.bad[-1] > since:
+            return False
+        if all(sample.outcome is Outcome.CLOSED and sample.seconds <= LIMIT_SECONDS for sample in streak[:STREAK_MIN]):
+            return True  # wlc gives all connections to a backend that ends each at once, so the others cannot show more
+        if self.tried_at is not None and self.tried_at > streak[-1].began:
+            return bool(self.good) and self.good[-1] == self.tried_at  # otherwise it may be stalling too
+        has_answered_lately = bool(self.good) and self.good[-1] > streak[-1].began - _RECENT_SECONDS
+        return has_answered_lately or None
+
+
+class Panel:
+    """Some siblings as of one moment, with which backends are compared."""
+
+    def __init__(self, siblings: Sequence[Sequence[Sample]], now: float) -> None:
+        waits = [sample.seconds for samples in siblings for sample in samples if sample.outcome is Outcome.ANSWERED]
+        self._now = now
+        self._limit_seconds = max(LIMIT_SECONDS, _FACTOR * median(waits or [0.0]))
+        self._siblings = [_Sibling(samples, self._limit_seconds, now) for samples in siblings]
+        bad, good = sum(len(one.bad) for one in self._siblings), sum(len(one.good) for one in self._siblings)
+        self._bad_share = (bad + 1) / (bad + good + 2)  # Laplace's rule of succession, so that few samples prove little
+
+    def judge(self, samples: Sequence[Sample]) -> Lag | None:
+        """Where the backend with these samples stands. None if it does not lag."""
+        streak = streak_of(samples, self._limit_seconds, self._now)
+        if len(streak) < STREAK_MIN or self._bad_share ** len(streak) > _COINCIDENCE:
+            return None
+        if samples[-1].began - streak[0].began > _RECENT_SECONDS:
+            return None  # that was long ago, and the new connection will show how it is now
+        opinions = [sibling.is_better(streak) for sibling in self._siblings]
+        if opinions.count(True) <= opinions.count(False):
+            return None
+        is_mute = all(sample.outcome in {Outcome.WAITING, Outcome.ABANDONED} for sample in streak[:STREAK_MIN])
+        least_seconds = _MUTE_PAUSE_SECONDS if is_mute else _PAUSE_MIN_SECONDS
+        return phase(since=streak[-1].began, tried_at=samples[-1].began, now=self._now, least_seconds=least_seconds)
