@@ -271,7 +271,7 @@ async def test_a_reload_applies_publish_options(files: Files) -> None:
         await until_async(lambda: one.node.store.own().keys() == {"absent/", "written-sources", "checked/off/10.0.0.1:8080"})
         files.source("files", 'publish = "own"')
         await one.reload()
-        await until_async(lambda: bool(one.node.store.own()))
+        await until_async(lambda: any(key.startswith("vip/") for key in one.node.store.own()))
         await one.looked()
         assert (one.weights(), one.kernel.operations) == (ALL, operations), "on this node it counted all the time"
         assert "vip_removed" not in one.node.events.counts
