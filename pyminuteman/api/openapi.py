@@ -74,7 +74,7 @@ class WaitRequest(Struct, forbid_unknown_fields=True):
         schema.described(
             "balanced: the VIPs of a source have reached this host's kernel; ready: a backend passes its check and is in use; "
             "drained: no node has connections to a drained node or backend; "
-            "checked: a backend, or each backend of a node, passes a check that begins now",
+            "checked: a backend passes a check that begins now",
             enum=["balanced", "ready", "drained", "checked"],
         ),
     ]

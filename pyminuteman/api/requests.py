@@ -27,7 +27,7 @@ _WAIT_TARGETS: Final = {
     "balanced": ("source",),
     "ready": ("backend",),
     "drained": ("node", "backend"),
-    "checked": ("node", "backend"),
+    "checked": ("backend",),
 }
 """The keys that may name the target of each wait."""
 

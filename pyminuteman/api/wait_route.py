@@ -39,10 +39,10 @@ async def answer_wait(node: NodeAPI, request: Request) -> Response:
 
 
 def _why_not(node: NodeAPI, question: WaitRequest) -> Callable[[], Awaitable[str]]:
-    if question.until == "ready":
-        return partial(node.waits.why_not_ready, question.backend, question.vip)
-    why_not = node.waits.why_not_drained if question.until == "drained" else node.waits.why_not_checked
-    return partial(why_not, question.node, question.backend, question.vip)
+    if question.until == "drained":
+        return partial(node.waits.why_not_drained, question.node, question.backend, question.vip)
+    why_not = node.waits.why_not_ready if question.until == "ready" else node.waits.why_not_checked
+    return partial(why_not, question.backend, question.vip)
 
 
 async def _look(why_not: Callable[[], Awaitable[str]], seconds: float) -> schema.Waited:

@@ -84,8 +84,8 @@ class NodeWaits(Protocol):
     async def why_not_drained(self, node: str, backend: str, vip: str) -> str:
         """Whether every live node has applied a drain, and has no connections to its target."""
 
-    async def why_not_checked(self, node: str, backend: str, vip: str) -> str:
-        """Whether a backend, or every backend of a node, passes a check that begins now. It may be drained."""
+    async def why_not_checked(self, backend: str, vip: str) -> str:
+        """Whether a backend passes a check that begins now. It may be drained."""
 
 
 class _Observe(Protocol):

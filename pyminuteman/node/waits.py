@@ -74,11 +74,11 @@ class Waits(NodeWaits):
         observation = await self._observe()
         return _why_not_drained(observation, find_target(node, backend, vip, observation), node or backend)
 
-    async def why_not_checked(self, node: str, backend: str, vip: str) -> str:
+    async def why_not_checked(self, backend: str, vip: str) -> str:
         if not self._runner.ready.is_set():
             return _STARTING
         observation = await self._observe()
-        return await _why_not_checked(self._runner, observation, find_target(node, backend, vip, observation))
+        return await _why_not_checked(self._runner, observation, find_backend(backend, vip, observation))
 
 
 async def until(why_not: Callable[[], Awaitable[str]], seconds: float) -> str | None:
@@ -174,11 +174,8 @@ async def _of_kernel(runner: NodeRunner, resolution: Resolution, backend: Backen
     return f"this host's kernel does not use it ({reconciler.status.error or 'see the status'})"
 
 
-async def _why_not_checked(runner: NodeRunner, observation: Observation, target: OverrideTarget) -> str:
+async def _why_not_checked(runner: NodeRunner, observation: Observation, target: BackendTarget) -> str:
     """A backend that has gone or has no check is not waited for, because it will never pass one."""
-    if isinstance(target, NodeId) and not _is_alive(observation, target):
-        return "the node is away"
-    places = _places_on(observation, target) if isinstance(target, NodeId) else _places(observation, target)
     table = runner.parts.builder.table
     other_roles = of_other_vips(observation.verdicts, table)
     turns, obstacles = trio.CapacityLimiter(_CHECKS_AT_ONCE), list[str]()
@@ -191,31 +188,13 @@ async def _why_not_checked(runner: NodeRunner, observation: Observation, target:
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for resolution, backend in places:
+        for resolution, backend in _places(observation, target):
             vip = resolution.vip.key
             if (vip, backend.key) in other_roles:
                 continue  # a replica never passes the primary's check, and that check keeps it out
             if is_checked(observation, vip, backend, table.claims_on(vip)):
                 nursery.start_soon(check, vip, backend)
     return obstacles[0] if obstacles else ""
-
-
-def _is_alive(observation: Observation, node: NodeId) -> bool:
-    if node == observation.me.id:
-        return True
-    member = observation.members.get(node)
-    return member is not None and member.status is MemberStatus.ALIVE
-
-
-def _places_on(observation: Observation, node: NodeId) -> list[tuple[Resolution, Backend]]:
-    """The backends on a node's host, behind each of their VIPs."""
-    addresses = {address for address, record in observation.nodes_by_address().items() if record.id == node}
-    return [
-        (resolution, backend)
-        for resolution in observation.desired.resolutions.values()
-        for backend in resolution.vip.backends
-        if (backend.agent or backend.address) in addresses
-    ]
 
 
 def _why_not_drained(observation: Observation, target: OverrideTarget, name: str) -> str:

@@ -159,8 +159,7 @@ async def test_concurrent_calls_take_effect_in_their_order(tmp_path):
 
 
 @pytest.mark.parametrize("check", [None, HTTP])
-@pytest.mark.parametrize("target", [("", FIRST, ""), ("a", "", "")])
-async def test_a_result_from_before_a_restart_does_not_count_on_any_host(check, target):
+async def test_a_result_from_before_a_restart_does_not_count_on_any_host(check):
     kernel, rarely = FakeKernel(), {"health": {"interval_seconds": 3600}}
     async with (
         member("a", kernel, settings=rarely | {"node": {"addresses": ["10.0.0.5"]}}) as a,
@@ -169,9 +168,9 @@ async def test_a_result_from_before_a_restart_does_not_count_on_any_host(check, 
         await a.set_vips(web(check, ONE))
         await a.wait_ready(ONE)
         await b.wait_ready(ONE)
-        await b.drain(node=target[0], backend=target[1])
+        await b.drain(backend=FIRST)
         for node in (a, b):
-            why_not = partial(parts_of(node).waits.why_not_checked, *target)
+            why_not = partial(parts_of(node).waits.why_not_checked, FIRST, "")
             kernel.set_healthy(ONE, False)
             assert "the test has made it unhealthy" in await why_not()
             kernel.set_healthy(ONE, True)
@@ -182,7 +181,7 @@ async def test_a_backend_that_can_never_pass_a_check_is_not_waited_for():
     kernel = FakeKernel()
     kernel.set_healthy(ONE, False)
     async with open_node(kernel=kernel) as node:
-        why_not = partial(parts_of(node).waits.why_not_checked, "", FIRST, "")
+        why_not = partial(parts_of(node).waits.why_not_checked, FIRST, "")
         await node.set_vips([WEB])
         await node.drain(backend=ONE)
         assert await why_not()

@@ -71,7 +71,6 @@ _wait = click.option(
 )
 _backend_argument = click.argument("backend", metavar="ADDRESS:PORT", callback=_backend, shell_complete=completion.backend)
 _node = click.argument("node", metavar="NAME|ID", shell_complete=completion.node)
-_command = click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
 
 
 def _common(verb: Verb) -> Callable[..., int]:
@@ -100,7 +99,6 @@ def undrain_command() -> None:
 
 @drain_command.command("node", epilog=examples("minuteman drain node web2 --reason 'new kernel' --wait 5m"))
 @_node
-@_command
 @_wait
 @_common
 def drain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
@@ -108,9 +106,6 @@ def drain_node_command(application: Application, *, node: str, reason: str, **ex
 
     Floating addresses that the node holds move to another node, if one can take them. That cuts the open connections of outside
     clients, although a drain cuts no others. --wait also waits until the node holds no floating address.
-
-    With --wait and a COMMAND, it then runs COMMAND, and undoes the drain when all backends of the node have passed their health
-    checks again.
     """
     body = {"node": node, "reason": reason}
     return _submit(application, lambda client: _node_change(client, "/v1/drain", body), removes_traffic=True, **extra)
@@ -127,7 +122,7 @@ def undrain_node_command(application: Application, *, node: str, reason: str, **
 
 @drain_command.command("backend", epilog=examples("minuteman drain backend 10.0.0.5:32774 --wait 60s -- docker stop web"))
 @_backend_argument
-@_command
+@click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
 @_vip
 @_wait
 @_common

@@ -83,14 +83,14 @@ def require_waits(client: DaemonClient) -> None:
 def run_and_undrain(
     application: Application, client: DaemonClient, drain: Mapping[str, Any], command: Sequence[str], seconds: float
 ) -> int:
-    """Run a command that restarts the target, and undrain once that has passed its check again. Return the exit code."""
+    """Run a command that restarts the backend, and undrain once it has passed its check again. Return the exit code."""
     try:
         code = subprocess.run(command, check=False).returncode  # noqa: S603 - it is the user's own
     except OSError as error:
         raise Stopped(f"{command[0]}: {error.strerror or error}; it stays drained") from None
     if code:
         raise Stopped(f"{command[0]} ended with {code}; it stays drained")
-    target = {name: drain[name] for name in ("node", "backend", "vip") if drain.get(name)}
+    target = {name: drain[name] for name in ("backend", "vip") if drain.get(name)}
     if obstacle := _wait_until_checked(application, client, target, seconds):
         err(f"the time is up: {clean(obstacle)}. It stays drained")
         err(f"when it works again, run: {clean(_undrain_command(target))}")
@@ -127,6 +127,5 @@ def _why_not_checked(client: DaemonClient, target: Mapping[str, str]) -> str:
 
 
 def _undrain_command(target: Mapping[str, str]) -> str:
-    kind = "node" if "node" in target else "backend"
     vip = ["--vip", target["vip"]] if "vip" in target else []
-    return shlex.join(["minuteman", "undrain", kind, target[kind], *vip])
+    return shlex.join(["minuteman", "undrain", "backend", target["backend"], *vip])
