@@ -318,6 +318,28 @@ def test_there_is_no_hurry_while_any_backend_of_the_vip_loses_syns(pause: float)
     assert host.out() == {1: "ejected"}
 
 
+@pytest.mark.parametrize(("seconds", "out"), [(0.01, {1: "ejected"}), (0.3, {})], ids=["as usual", "a backlog"])
+def test_there_is_no_hurry_if_a_queue_has_built_up(seconds: float, out) -> None:
+    host = warm()
+    host.rounds(3, to=[1], pause=0.001)
+    host.wait(seconds)
+    host.answers[key(1)] = SILENT
+    host.knock(1)
+    host.wait(0.3)
+    assert host.out() == out
+
+
+def test_a_silence_that_only_the_hurry_has_noticed_leaves_no_mark() -> None:
+    host = warm()
+    host.answers[key(1)] = SILENT
+    host.knock(1)
+    host.wait(0.3)
+    assert host.out() == {1: "ejected"}
+    del host.answers[key(1)]
+    host.wait(0.3)
+    assert (host.out(), host.states.probes.backends[key(1)].lapses) == ({}, 0)
+
+
 def test_a_distant_backend_gets_its_round_trips() -> None:
     host = warm()
     for _ in range(3):

@@ -286,6 +286,8 @@ class Probes:
 
     def _record_backend(self, probes: BackendProbes, probe: Probe, result: Result, now: float, *, is_late: bool) -> bool:
         before = _outline(probes)
+        if probes.answered_at < probes.syn_lost_at > now - _REPEATED_SYN_SECONDS:
+            is_late = True  # without the hurry, this silence would have ended unnoticed
         if result is Result.SILENT:
             # A longer gap since the last probe is a pause of this process, in which the backend may have answered.
             gap = now - probes.checked_at if probes.result is Result.SILENT else 0.0

@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from itertools import takewhile
 from math import inf
+from statistics import median
 from typing import Final
 
 from pyminuteman.host.nfnetlink import RawEndpoint
@@ -25,6 +27,7 @@ _OVERDUE_SECONDS, _OVERDUE_ROUND_TRIPS = 0.05, 4
 _REPEAT_SECONDS: Final = 1.0
 """Linux repeats its SYN then, which other rules report."""
 _LOSSY_SECONDS: Final = 15.0
+_BACKLOG_MIN: Final = 3
 
 
 class Outcome(Enum):
@@ -69,7 +72,15 @@ class History:
     handshake_seconds: float = inf
     has_lost_syn: bool = False
     lossy_at: float = -inf
-    """When it last accepted a connection after ignoring another, as a server does whose queue is full."""
+    """When it last ignored a SYN in the way of a server whose queue is full."""
+
+    def has_backlog(self, now: float) -> bool:
+        """Whether its latest connections have been waiting for longer than usual, as they do before a queue overflows."""
+        waiting = list(takewhile(lambda sample: sample.outcome is Outcome.WAITING, reversed(self.samples)))
+        usual = [sample.seconds for sample in self.samples if sample.outcome is Outcome.ANSWERED]
+        if len(waiting) < _BACKLOG_MIN or not usual:
+            return False
+        return now - waiting[-1].began > 2 * (median(usual) + _OVERDUE_SECONDS)
 
 
 @dataclass(slots=True)
@@ -189,7 +200,7 @@ class Samples:
             self._discard(sample)
 
     def take_overdue(self, now: float) -> set[RawEndpoint]:
-        """The backends that have newly left a SYN unanswered for several round trips, and have accepted nothing since."""
+        """The backends that have newly left a SYN unanswered for several round trips, unless a full queue explains that."""
         overdue = set()
         for client, opening in list(self._opening.items()):
             history, waited = self.histories.get(opening.server), now - opening.sent_at
@@ -200,7 +211,8 @@ class Samples:
             if waited < max(_OVERDUE_SECONDS, _OVERDUE_ROUND_TRIPS * history.handshake_seconds):
                 continue
             opening.is_overdue = True
-            if history.accepted_at - history.handshake_seconds > opening.sent_at:  # a later SYN has had its answer
+            has_answered_later_syn = history.accepted_at - history.handshake_seconds > opening.sent_at
+            if has_answered_later_syn or history.has_backlog(now):
                 history.lossy_at = now
             else:
                 history.has_lost_syn = True
