@@ -1,7 +1,8 @@
 """A backend: one process that listens on the port of every lane.
 
 It answers REQUEST after the time of its work and closes. It answers PING at once and keeps the connection.
-Two signals make it misbehave. A `LimitedBackend` behaves well, but can serve only so many requests a second.
+It answers POLL late, and STREAM never. Signals make it misbehave.
+A `LimitedBackend` behaves well, but can serve only so many requests a second.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from time import perf_counter
 from benchmarks.failures.layout import BACKENDS, PEAK_LOAD, REQUESTS_PER_SECOND, USUAL_LOAD, WORK_SECONDS
 
 REQUEST, PING, ANSWER = b"r", b"p", b"a"
+POLL, STREAM = b"l", b"s"
 NEWCOMERS_ANSWER = b"n"
 """In place of ANSWER to a request, from the backend whose share is measured."""
 RESET_ALL = signal.SIGUSR1
@@ -27,9 +29,15 @@ ACCEPT_SLOWLY = signal.SIGUSR2
 """From now on it accepts two connections a second on each port, with a short queue."""
 BEGIN_PEAK, END_PEAK = signal.SIGRTMIN, signal.SIGRTMIN + 1
 """Between these two signals, a `LimitedBackend` is overloaded."""
+CLOSE_ALL = signal.SIGRTMIN + 2
+"""From now on it closes each new connection at once, and each old one when it is next used."""
+WORK_SLOWLY = signal.SIGRTMIN + 3
+"""From now on its work takes SLOWDOWN times as long."""
+SLOWDOWN = 50
 CHECK_PORT = 8008
 _BACKLOG, _SHORT_BACKLOG, _LIMITED_BACKLOG = 128, 4, 8
 _ACCEPT_PAUSE_SECONDS = 0.5
+_POLL_SECONDS = 3.0
 
 
 class Backend:
@@ -39,7 +47,7 @@ class Backend:
         self._selector = selectors.DefaultSelector()
         self._timers = sched.scheduler(delayfunc=lambda _: None)
         self._faults: set[int] = set()
-        for number in (RESET_ALL, ACCEPT_SLOWLY):
+        for number in (RESET_ALL, ACCEPT_SLOWLY, CLOSE_ALL, WORK_SLOWLY):
             signal.signal(number, lambda number, _: self._faults.add(number))
         for port in ports:
             self._listen(socket.create_server(("", port), backlog=_BACKLOG))
@@ -53,6 +61,9 @@ class Backend:
         self._selector.register(listener, selectors.EVENT_READ, self._accept)
 
     def _accept(self, listener: socket.socket) -> None:
+        if CLOSE_ALL in self._faults:
+            listener.accept()[0].close()
+            return
         self._selector.register(listener.accept()[0], selectors.EVENT_READ, self._read)
         if ACCEPT_SLOWLY in self._faults:
             listener.listen(_SHORT_BACKLOG)
@@ -62,18 +73,23 @@ class Backend:
     def _read(self, connection: socket.socket) -> None:
         asked = b""
         with contextlib.suppress(OSError):
-            asked = connection.recv(1)
+            asked = b"" if CLOSE_ALL in self._faults else connection.recv(1)
+            if asked == STREAM:
+                return
             if asked == PING:
                 connection.send(ANSWER)
                 return
         self._selector.unregister(connection)
-        if asked != REQUEST:  # a health check, or a client that gave up
+        if asked == POLL:
+            self._timers.enter(_POLL_SECONDS, 0, _answer, (connection, self._answer))
+        elif asked != REQUEST:  # a health check, or a client that gave up
             connection.close()
         elif RESET_ALL in self._faults:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             connection.close()
         else:
-            self._timers.enter(self._work_seconds, 0, _answer, (connection, self._answer))
+            slowdown = SLOWDOWN if WORK_SLOWLY in self._faults else 1
+            self._timers.enter(slowdown * self._work_seconds, 0, _answer, (connection, self._answer))
 
 
 class LimitedBackend(Backend):

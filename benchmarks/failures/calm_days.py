@@ -69,7 +69,7 @@ def main(name: str) -> None:
     stage = Stage(DaemonCluster(HOSTS, Path(tempfile.mkdtemp())))  # never closed: the end of the guest is quicker
     second_chance = prepare(stage, day)
     figures = play(stage, day, CALM_LANES)
-    about = {"title": day.title, "seconds": day.seconds, "held": day.held}
+    about = {"title": day.title, "seconds": day.seconds, "held": day.held} | stage.notes
     print(json.dumps(about | {"versions": {"Linux": platform.release()}, "second_chance": second_chance, "lanes": figures}))
 
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from benchmarks.failures.layout import CALM_LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND
+from benchmarks.failures.layout import BACKENDS, CALM_LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND
 from benchmarks.failures.report import HERE, Row, details, doubts, origins
 from benchmarks.tables import report, table, write_page
 
@@ -51,6 +51,15 @@ def comparison(rows: Mapping[str, Row]) -> str:
     return "In no row did more requests fail with our defaults than with plain IPVS."
 
 
+def in_use(rows: Mapping[str, Row]) -> list[str]:
+    """A sentence for each row in which the table was watched."""
+    return [
+        f"In `{name}`, our defaults kept at least {row['fewest_in_use']} of the {len(BACKENDS)} backends in use."
+        for name, row in rows.items()
+        if "fewest_in_use" in row
+    ]
+
+
 def markdown(data: Mapping[str, Any]) -> str:
     rows = data["scenarios"]
     legend = (
@@ -59,7 +68,8 @@ def markdown(data: Mapping[str, Any]) -> str:
         "and how many were cut. A held connection that was cut counts as one failed request. Each row is one run."
     )
     warnings = [f"**{doubt}**" for doubt in doubts(rows, CALM_LANES)]
-    return "\n\n".join([overview(rows), legend, comparison(rows), *warnings, details(rows, CALM_LANES), *origins(rows)]) + "\n"
+    parts = [overview(rows), legend, comparison(rows), *in_use(rows), *warnings, details(rows, CALM_LANES), *origins(rows)]
+    return "\n\n".join(parts) + "\n"
 
 
 def save(data: Mapping[str, Any], page: Path = PAGE) -> None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from time import sleep
 from typing import Any
 
-from benchmarks.failures.backend import ACCEPT_SLOWLY, RESET_ALL
+from benchmarks.failures.backend import ACCEPT_SLOWLY, CLOSE_ALL, RESET_ALL, SLOWDOWN, WORK_SLOWLY
 from benchmarks.failures.layout import BACKENDS, DAEMONS, HOSTS, LANES, OURS, REGISTRAR, VICTIM
 from benchmarks.failures.stage import DATA_PORTS, Stage
 from pyminuteman.config.settings import GOSSIP_PORT
@@ -82,6 +82,22 @@ def overflow(stage: Stage) -> None:
 @scenario("the process accepts, and resets each request", seconds=10)
 def resets(stage: Stage) -> None:
     stage.signal_backend(RESET_ALL)
+
+
+@scenario("the process accepts, and closes at once", seconds=10)
+def closes(stage: Stage) -> None:
+    stage.signal_backend(CLOSE_ALL)
+
+
+# It has no open connections then, so `wlc` and `leastconn` prefer it.
+@scenario("the process closes at once, while the others hold pools", seconds=10, held=_HELD)
+def closes_pools(stage: Stage) -> None:
+    stage.signal_backend(CLOSE_ALL)
+
+
+@scenario(f"the process is {SLOWDOWN} times slower", seconds=10)
+def slow(stage: Stage) -> None:
+    stage.signal_backend(WORK_SLOWLY)
 
 
 @scenario("a backend that was down from the start comes up", seconds=10, held=_HELD, running=BACKENDS[:-1])

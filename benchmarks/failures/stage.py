@@ -23,6 +23,8 @@ _PORT_DISABLED, _PORT_FORWARDING = "0", "3"  # bridge(8)
 class Stage:
     def __init__(self, cluster: DaemonCluster) -> None:
         self.cluster = cluster
+        self.notes: dict[str, int] = {}
+        """Figures that a day takes by itself, for its row."""
         self._backends: dict[int, int] = {}
         self._macs: dict[int, str] = {}
 

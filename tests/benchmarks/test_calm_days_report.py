@@ -37,6 +37,17 @@ def test_the_page_names_the_rows_in_which_the_defaults_are_worse_than_plain_ipvs
     assert "than with plain IPVS in `worse` (by 2)." in calm_days_report.markdown({"scenarios": rows})
 
 
+def test_the_page_says_how_many_backends_stayed_in_use_where_that_was_watched() -> None:
+    text = calm_days_report.markdown({"scenarios": {"pause": row(), "polls": row() | {"fewest_in_use": 3}}})
+    assert "In `polls`, our defaults kept at least 3 of the 4 backends in use." in text
+    assert "In `pause`" not in text
+
+
+def test_the_readme_describes_every_day() -> None:
+    readme = (ROOT / "benchmarks/failures/README.md").read_text()
+    assert [name for name in DAYS if f"| `{name}` |" not in readme] == []
+
+
 def test_the_strict_lane_has_the_settings_of_the_postgresql_guide() -> None:
     assert "\n".join(calm_days.STRICT_SETTINGS) in (ROOT / "docs/how-to/postgresql.md").read_text()
 
