@@ -20,6 +20,8 @@ from pyminuteman.controller.kernel import rules_keeper, shortcuts
 from pyminuteman.controller.kernel.rules_keeper import RuleSet, RulesKeeper
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import StepStatus
+from pyminuteman.host.second_chance.rules import DATAGRAMS
+from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, BackendKey
@@ -35,8 +37,9 @@ class Firewall:
     slot = 0
     carriers = SimpleNamespace(error="")
 
-    def __init__(self, quiet: socket.socket) -> None:
+    def __init__(self, quiet: socket.socket, no_samples: socket.socket) -> None:
         self.fileno = quiet.fileno
+        self.samples = no_samples
         self.retried: set[str] = set()
         self.hairpins: set[str] = set()
         self.conntrack = "1"
@@ -84,11 +87,12 @@ class Firewall:
 async def keeping() -> AsyncIterator[Firewall]:
     quiet, other = socket.socketpair()
     with quiet, other, pytest.MonkeyPatch.context() as patch:
-        firewall = Firewall(quiet)
+        firewall = Firewall(quiet, other)
         patch.setattr(second_chance, "Listener", lambda *_: firewall)
         patch.setattr(second_chance, "RetryFilter", lambda *_: firewall)
         patch.setattr(second_chance, "read_sysctl", lambda *_: firewall.conntrack)
         patch.setattr(second_chance, "delete_flows", lambda *_, **__: [])
+        patch.setattr(second_chance, "load_module", lambda *_: None)
         patch.setattr(shortcuts, "set_hairpin", firewall.set_hairpin)
         async with running(firewall.task.run), running(firewall.shortcuts.run):
             yield firewall
@@ -105,6 +109,18 @@ async def test_only_served_vips_that_ask_for_a_second_chance_have_rules_and_only
         await trio.sleep(600)
         assert (firewall.writes, firewall.task.status(), any(firewall.written), firewall.hairpins) == (writes, [], False, set())
     assert firewall.retried == set()
+
+
+@on_virtual_clock
+async def test_icmp_errors_are_reported_only_while_a_served_udp_vip_may_pass_a_backend_over() -> None:
+    syslog = ServiceKey.udp("11.0.0.9", 514)
+    async with keeping() as firewall:
+        await firewall.follow(vip(syslog, 1, 2), served={syslog})
+        assert firewall.retried == {DATAGRAMS[4][0]}
+        await firewall.follow(vip(syslog, 1, 2), served=())
+        assert firewall.retried == set()
+        await firewall.follow(vip(syslog, 1, 2, second_chance=False), served={syslog})
+        assert firewall.retried == set()
 
 
 @on_virtual_clock

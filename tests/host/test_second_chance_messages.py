@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import socket
+import re
 import struct
 
 import pytest
@@ -14,24 +14,11 @@ from pyminuteman.host.netlink import NESTED, attribute
 from pyminuteman.host.nfnetlink import Flow
 from pyminuteman.host.second_chance import rules
 from pyminuteman.host.second_chance.nudge import Nudge, packet_of
-from pyminuteman.host.second_chance.packets import Attempt, attempt_of, is_icmp
+from pyminuteman.host.second_chance.packets import Attempt, Segment, SegmentKind, attempt_of, is_icmp, segment_of
+from tests.support.packets import icmp_error, ip, ones_complement_sum, packed, tcp, udp
 
 SYN, REFUSAL = 0x02, 0x14
 PAIRS = [(("10.0.0.1", 40000), ("10.0.0.2", 80)), (("fd00::1", 40000), ("fd00::2", 80))]
-
-
-def packed(address: str) -> bytes:
-    return socket.inet_pton(IPV6 if ":" in address else IPV4, address)
-
-
-def ip(source: str, destination: str, protocol: int, payload: bytes) -> bytes:
-    if ":" in source:
-        return struct.pack(">IHBB", 6 << 28, len(payload), protocol, 64) + packed(source) + packed(destination) + payload
-    return struct.pack(">B8xB2x", 0x46, protocol) + packed(source) + packed(destination) + bytes(4) + payload  # with an option
-
-
-def tcp(source, destination, flags: int, sequence: int) -> bytes:
-    return ip(source[0], destination[0], 6, struct.pack(">HHIIBB6x", source[1], destination[1], sequence, 0, 0x50, flags))
 
 
 @pytest.mark.parametrize(("client", "server"), PAIRS)
@@ -40,13 +27,6 @@ def test_a_syn_its_reset_and_its_icmp_error_name_one_attempt(client, server) -> 
     error = ip(server[0], client[0], 58 if ":" in client[0] else 1, bytes(8) + syn[:-12])  # only 8 bytes of TCP need be quoted
     assert {attempt_of(packet) for packet in (syn, tcp(server, client, REFUSAL, 0), error)} == {Attempt(client, server)}
     assert (is_icmp(error), is_icmp(tcp(server, client, REFUSAL, 0))) == (True, False)
-
-
-def ones_complement_sum(data: bytes) -> int:
-    total = sum(struct.unpack(f">{len(data) // 2}H", data))
-    while total >> 16:
-        total = (total & 0xFFFF) + (total >> 16)
-    return total
 
 
 @pytest.mark.parametrize(("client", "vip"), PAIRS)
@@ -63,6 +43,39 @@ def test_a_nudge_is_a_reset_that_acknowledges_0_with_right_checksums(client, vip
 def test_other_packets_are_no_attempt(client, server) -> None:
     others = tcp(server, client, REFUSAL, 5), ip(client[0], server[0], 17, bytes(20)), tcp(client, server, SYN, 1)[:-17], b""
     assert [attempt_of(packet) for packet in others] == [None] * 4
+
+
+@pytest.mark.parametrize(("client", "server"), PAIRS)
+@pytest.mark.parametrize(
+    ("flags", "data", "kind"),
+    [
+        (0x02, b"", SegmentKind.SYN),
+        (0x12, b"", SegmentKind.SYN_ACK),
+        (0x18, b"x", SegmentKind.DATA),
+        (0x19, b"x", SegmentKind.DATA),
+        (0x11, b"", SegmentKind.FIN),
+        (0x14, b"", SegmentKind.RESET),
+        (0x10, b"", None),
+    ],
+)
+def test_a_sampled_segment_is_read_from_its_headers_alone(client, server, flags: int, data: bytes, kind) -> None:
+    headers = tcp(server, client, flags, data=data).removesuffix(b"x")
+    assert segment_of(headers, is_own=False) == (kind and Segment(kind, server, client))
+
+
+@pytest.mark.parametrize(("client", "server"), PAIRS)
+def test_an_icmp_error_about_a_datagram_is_believed_only_from_the_backends_host_or_this_one(client, server) -> None:
+    def error(reporter: str, quoted: bytes) -> bytes:
+        return ip(reporter, client[0], 58 if ":" in reporter else 1, icmp_error(quoted))
+
+    datagram, third_host = udp(client, server), server[0] + "9"
+    refusal = Segment(SegmentKind.UNREACHABLE, server, client)
+    assert segment_of(error(server[0], datagram), is_own=False) == refusal
+    assert segment_of(error(client[0], datagram), is_own=True) == refusal
+    assert segment_of(error(third_host, datagram), is_own=False) is None
+    assert segment_of(error(client[0], datagram), is_own=False) is None, "its source is forged"
+    for other in (error(server[0], tcp(client, server, SYN)), error(server[0], datagram[:-6]), datagram, b""):
+        assert segment_of(other, is_own=False) is None
 
 
 def entry(client, target, server, status: int) -> dict[int, bytes]:
@@ -118,9 +131,9 @@ def test_iptables_chains_are_replaced_and_removed_without_touching_others(versio
     assert not rules.iptables_is_whole(0, version, (), saved)
     assert not rules.iptables_is_whole(0, version, {(address, port + 1) for address, port in SERVICES}, saved)
     assert not rules.iptables_is_whole(0, version, SERVICES, parse_saved(other))
-    assert rules.iptables_install(0, version, SERVICES, saved).count("\n-D ") == 4
+    assert rules.iptables_install(0, version, SERVICES, saved).count("\n-D ") == 11
     removal = rules.iptables_remove(0, saved)
-    assert (removal.count("\n-D "), removal.count("\n-X "), "RETRY1" in removal, "ACCEPT" in removal) == (4, 4, False, False)
+    assert (removal.count("\n-D "), removal.count("\n-X "), "RETRY1" in removal, "ACCEPT" in removal) == (11, 7, False, False)
     assert rules.iptables_remove(2, saved) == ""
 
 
@@ -136,3 +149,36 @@ def test_the_nft_table_is_updated_without_deleting_it() -> None:
     }
     assert [rules.nft_is_whole(0, services, listing) for services in ({("11.0.0.1", 80)}, SERVICES)] == [True, False]
     assert not rules.nft_is_whole(0, {("11.0.0.2", 80)}, listing)
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_icmp_errors_are_logged_only_for_udp_services_of_that_version(version: int) -> None:
+    def errors(*versions: int) -> tuple[int, int]:
+        services = SERVICES | {rules.DATAGRAMS[one] for one in versions}
+        text = rules.iptables_install(0, version, services, {})
+        assert text.count("--ctorigdst ") == 1
+        assert rules.iptables_is_whole(0, version, services, parse_saved(text))
+        unreachable = "icmp code != frag-needed" if version == 4 else "icmpv6 type destination-unreachable"
+        return text.count("-A MINUTEMAN-RETRY-ICMP"), rules.nft_install(0, services).count(f"{unreachable} limit")
+
+    assert [errors(), errors(4 + 6 - version), errors(version)] == [(0, 0), (0, 0), (1, 3)]
+
+
+def test_slots_share_no_label_and_no_log_group() -> None:
+    texts = [rules.nft_install(slot, SERVICES) for slot in rules.SLOTS]
+    labels = [int(label) for text in texts for label in set(re.findall(r"ct label set (\d+)", text))]
+    groups = [int(group) for text in texts for group in set(re.findall(r"log group (\d+)", text))]
+    assert (sorted(labels), sorted(groups)) == (list(range(96, 112)), list(range(61420, 61436)))
+
+
+def test_version_0_2_0_can_replace_and_remove_what_a_killed_process_has_left() -> None:
+    """It flushes the chains that it knows, and with iptables it deletes the jumps to two of them."""
+    services = SERVICES | set(rules.DATAGRAMS.values())
+    known = {"refusals", "repeats", "sending", "opening", "input", "forward", "output", "postrouting"}
+    assert set(re.findall(r"add chain inet \w+ (\w+)", rules.nft_install(0, services))) == known
+
+    known = {f"MINUTEMAN-RETRY{end}" for end in ("", "-VIPS", "-REPORT", "-SENT")}
+    leads = re.findall(r"-A (\S+) .*-[jg] (\S+)$", rules.iptables_install(0, 4, services, {}), re.MULTILINE)
+    from_elsewhere = {(chain, target) for chain, target in leads if target in known and chain not in known}
+    assert {chain for chain, _ in from_elsewhere} == {"INPUT", "FORWARD", "OUTPUT", "POSTROUTING"}
+    assert {target for _, target in from_elsewhere} == {"MINUTEMAN-RETRY", "MINUTEMAN-RETRY-SENT"}

@@ -1,7 +1,7 @@
 """The rules that report failing TCP connections to VIPs, as text for nft(8) and iptables-restore(8). Pure.
 
 They are at the priority of ``mangle``, after conntrack and before IPVS sees a reply. A packet of an established connection
-(``assured``) leaves at the first rule, so its resets always pass. Of the rest, these are reported:
+(``assured``) is never queued, so its resets always pass. Of the rest, these are reported:
 
 - **A refusal**: a reset or an ICMP error in the direction of replies. It is queued, with ``bypass``, so it passes if nobody
   listens. Only the first refusal of a connection by a backend is queued. If the listener is frozen, the client's repeated SYN
@@ -10,15 +10,16 @@ They are at the priority of ``mangle``, after conntrack and before IPVS sees a r
 - **A SYN that this host drops itself.** Its entry is never confirmed (nf_confirm is the last hook), so SYNs are noted when IPVS
   sends them, and forgotten when they reach postrouting.
 
-A *sample* of the connections gets a conntrack label. Of those, the SYN and its answer are logged, and then the backend's first
-data, FIN or reset, which sets a second label. Until then, the client's FIN or reset is logged too. A backend on this host may
-get a SYN that never reaches postrouting, so its connections are drawn at its answer. If there are UDP services, ICMP errors
-are logged with the samples. Logging never delays a packet.
+The same chains sample connections (:mod:`~pyminuteman.host.second_chance.sampling`).
 
 The carriers of our own nudges are queued too (:mod:`~pyminuteman.host.second_chance.carriers`).
 
 The rules belong to the process that listens, and are apart from those of host set-up: a kernel that lacks one of their modules
 loses nothing else. Several processes on one host each have a *slot*, which is part of all names and numbers.
+
+Version 0.2.0 may be started over the rules that a killed process has left, and it replaces only the chains that it knows. So
+the nftables table has no further chain, whose rules it would take for another program's. With iptables, no further chain leads
+to one of its chains, which it could then not delete.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from pyminuteman.addresses import GOSSIP_PORT, canonical_address
 from pyminuteman.host.filter.iptables_rules import COMMENT, SavedRules
 from pyminuteman.host.filter.sets import RESET_MARK, family_of
 from pyminuteman.host.nfnetlink import RawEndpoint
+from pyminuteman.host.second_chance.sampling import IPTablesSampling, NftSampling
 
 STEP: Final = "second chance"
 SLOTS: Final = range(8)
@@ -47,10 +49,6 @@ _REMEMBERED_MAX: Final = 16384
 """More than the rate limit lets in. That matters to hashlimit, which drops the packet when its table is full."""
 _LABEL: Final = 113
 """One of conntrack's 128 label bits. It is set only on connections that an ICMP error has refused."""
-_SAMPLE_LABELS: Final = 96
-"""From this bit on, each slot has two: for a sampled connection, and for one whose backend has been heard since."""
-_SAMPLES_PER_SECOND, _SAMPLES_OF_A_BACKEND = 200, 20
-_ERRORS_PER_SECOND: Final = 100
 DATAGRAMS: Final = {4: ("0.0.0.0", 0), 6: ("::", 0)}  # noqa: S104 - nothing is bound
 """Among the services, these stand for all UDP services of an IP version."""
 _SERVICE: Final = re.compile(r"--ctorigdst ([0-9a-f.:]+)\S* --ctorigdstport (\d+)")
@@ -69,10 +67,6 @@ def queue_number(slot: int) -> int:
 def sample_group(slot: int) -> int:
     """The number of the log group of a slot's samples."""
     return queue_number(slot) + len(SLOTS)
-
-
-def _labels(slot: int) -> tuple[int, int]:
-    return _SAMPLE_LABELS + 2 * slot, _SAMPLE_LABELS + 2 * slot + 1
 
 
 def _of_tcp(services: Collection[RawEndpoint], version: int) -> list[RawEndpoint]:
@@ -126,10 +120,7 @@ def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[
     limit = f"limit rate {_REFUSALS_PER_SECOND}/second burst {_REFUSALS_PER_SECOND} packets"
     log = f"limit rate {_SYNS_PER_SECOND}/second burst {_SYNS_PER_SECOND} packets log group {number}"
     refusals, repeats, sending, sent, answering, errors = [], [], [], [], [], []
-    syn_ack = "tcp flags & (syn | ack | rst) == syn | ack"
-    (sampled, heard), sample = _labels(slot), f"log group {sample_group(slot)}"
-    few = f"limit rate {_SAMPLES_PER_SECOND}/second burst {_SAMPLES_PER_SECOND} packets"
-    of_each = f"limit rate {_SAMPLES_OF_A_BACKEND}/second burst {_SAMPLES_OF_A_BACKEND} packets"
+    sampling = NftSampling(slot, sample_group(slot))
     for version, ip, icmp, unreachable in (
         (4, "ip", "icmp", "icmp type destination-unreachable icmp code != frag-needed"),
         (6, "ip6", "ipv6-icmp", "icmpv6 type destination-unreachable"),
@@ -150,37 +141,25 @@ def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[
             f"meta l4proto tcp {chosen} add @unsent{version} {{ {client} }}",
         ]
         sent.append(f"{syn} {client} @unsent{version} delete @unsent{version} {{ {client} }}")
-        backends, label = f"@sampled{version}", f"{few} ct label set {sampled}"
-        draw = f"update {backends} {{ {ip} daddr . tcp dport {of_each} }}"
-        sent.append(f"{syn} ct status & confirmed == 0 {ours} {draw} {label} {sample}")
-        answering.append(f"{syn_ack} {ours} update {backends} {{ {ip} saddr . tcp sport {of_each} }} {label}")
+        sent.append(sampling.draw_at_syn(ip, f"sampled{version}", ours))
+        answering.append(sampling.draw_at_answer(ip, f"sampled{version}", ours))
         if DATAGRAMS[version] in services:
-            errors.append(f"meta l4proto {icmp} {unreachable} limit rate {_ERRORS_PER_SECOND}/second {sample}")
-    sampling = [f"ct label {sampled} jump unheard", *errors]
-    opening = [*sampling, "ct status & assured == 0 jump opening"]
+            errors.append(sampling.errors(f"meta l4proto {icmp} {unreachable}"))
+    samples = [*sampling.until_heard(), *errors]
+    arriving = [*samples, "ct status & assured == 0 jump opening"]
     return {
-        "answering": [f"ct label {sampled} return", *answering],
-        "unheard": [
-            f"ct label {heard} return",
-            'iif "lo" return',
-            f"ct direction original tcp flags & (fin | rst) != 0 {few} {sample}",
-            f"ct direction reply tcp flags & syn == syn {sample}",
-            f"ct direction reply tcp flags & (psh | fin | rst) != 0 ct label set {heard} {sample}",
-        ],
         "refusals": refusals,
         "repeats": repeats,
         "sending": sending,
         "opening": [
-            # What comes in over lo has been seen in the output hook.
-            'iif "lo" return',
             f"{syn} ct status & (confirmed | seen-reply) == confirmed goto repeats",
             "ct direction reply goto refusals",
         ],
-        "input": opening,
-        "forward": opening,
+        "input": ['iif "lo" accept', *arriving],  # what comes in over lo has been seen in the output hook
+        "forward": arriving,
         "output": [
-            f"{syn_ack} jump answering",
-            *sampling,
+            *answering,
+            *samples,
             "ct status & assured == assured accept",
             f"meta mark {RESET_MARK:#x} tcp dport {number} queue num {number} bypass",
             f"{syn} ct status & confirmed == 0 goto sending",
@@ -206,8 +185,17 @@ def _chain(slot: int) -> str:
     return f"MINUTEMAN-RETRY{slot or ''}"
 
 
+def _name(slot: int) -> str:
+    """The name of a slot's tables of hashlimit and recent."""
+    return f"minuteman{slot or ''}"
+
+
+def _sampling(slot: int) -> IPTablesSampling:
+    return IPTablesSampling(slot, sample_group(slot), _name(slot))
+
+
 def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint]) -> dict[str, list[str]]:
-    chain, number, name = _chain(slot), queue_number(slot), f"minuteman{slot or ''}"
+    chain, number, name = _chain(slot), queue_number(slot), _name(slot)
     if version == 4:  # noqa: PLR2004 - IPv4
         icmp, unreachable = "-p icmp", "-m icmp --icmp-type destination-unreachable -m icmp ! --icmp-type fragmentation-needed"
     else:
@@ -221,9 +209,7 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
         f"--hashlimit-htable-size 2048 --hashlimit-htable-max {_REMEMBERED_MAX}"
     )
     queue, unsent = f"-j NFQUEUE --queue-num {number} --queue-bypass", f"-m recent --name {name} --rdest"
-    (sampled, heard), sample = _labels(slot), f"-j NFLOG --nflog-group {sample_group(slot)}"
-    few = f"-m limit --limit {_SAMPLES_PER_SECOND}/second --limit-burst {_SAMPLES_PER_SECOND}"
-    errors = f"{icmp} {unreachable} -m limit --limit {_ERRORS_PER_SECOND}/second {sample}"
+    sampling = _sampling(slot)
     return {
         chain: [
             "-i lo -j RETURN",  # it has been seen in OUTPUT
@@ -239,7 +225,7 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
             for address, port in _of_tcp(services, version)
         ],
         f"{chain}-REPORT": [
-            f"{_SYN_ACK} {_of_each(name + 'a', 'srcip,srcport')} {few} -m connlabel --label {sampled} --set",
+            f"{_SYN_ACK} {sampling.draw_at_answer()}",
             f"{_SYN_ACK} -j RETURN",
             # A new SYN that is no longer noted as unsent has come from postrouting.
             f"{syn} {unconfirmed} -m recent --name {name} --rdest ! --rcheck -g {chain}-DRAWN",
@@ -253,43 +239,30 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
             f"{icmp} {confirmed} {limit} -m connlabel --label {_LABEL} --set {queue}",
             f"{limit} {once} {queue}",
         ],
+        # It gets all SYNs from POSTROUTING, and this host's own answers to SYNs from OUTPUT.
+        # The limits come before the search among the services, which takes a rule for each.
         f"{chain}-SENT": [
+            f"{_SYN_ACK} {sampling.unsampled} {limit} -g {chain}-VIPS",
+            f"{_SYN_ACK} -j RETURN",
             f"-m ipvs --ipvs {unsent} --remove",
-            # The limits come before the search among the services, which takes a rule for each.
-            f"{unconfirmed} -m ipvs --ipvs {_of_each(name + 's', 'dstip,dstport')} {few} -g {chain}-VIPS",
+            f"{unconfirmed} -m ipvs --ipvs {sampling.limits_of_syns()} -g {chain}-VIPS",
         ],
-        f"{chain}-DRAWN": [f"-m connlabel --label {sampled} --set {sample}"],
-        f"{chain}-OWN": [f"-m connlabel ! --label {sampled} {limit} -g {chain}-VIPS"],
-        f"{chain}-UNHEARD": [
-            "-i lo -j RETURN",
-            f"-p tcp ! --tcp-flags FIN,RST NONE -m conntrack --ctdir ORIGINAL {few} {sample}",
-            "-m conntrack --ctdir ORIGINAL -j RETURN",
-            f"-p tcp --tcp-flags SYN SYN {sample}",
-            f"-p tcp ! --tcp-flags PSH,FIN,RST NONE -m connlabel --label {heard} --set {sample}",
-        ],
-        f"{chain}-ICMP": [errors] if DATAGRAMS[version] in services else [],
+        f"{chain}-DRAWN": [sampling.draw_at_syn()],
+        f"{chain}-UNHEARD": sampling.until_heard(),
+        f"{chain}-ICMP": [sampling.errors(f"{icmp} {unreachable}")] if DATAGRAMS[version] in services else [],
     }
-
-
-def _of_each(name: str, mode: str) -> str:
-    """The limit on the samples of one backend. Its table has room for more backends than a cluster can have."""
-    return (
-        f"-m hashlimit --hashlimit-name {name} --hashlimit-mode {mode} --hashlimit-upto {_SAMPLES_OF_A_BACKEND}/second "
-        f"--hashlimit-burst {_SAMPLES_OF_A_BACKEND} --hashlimit-htable-expire 2000 --hashlimit-htable-size 2048 "
-        f"--hashlimit-htable-max {1 << 20}"
-    )
 
 
 def _jumps(slot: int, version: int) -> list[tuple[str, str]]:
     """The rules in the built-in chains, each with its chain."""
-    jump, (sampled, heard) = f"-m comment --comment {COMMENT} -j {_chain(slot)}", _labels(slot)
+    jump = f"-m comment --comment {COMMENT} -j {_chain(slot)}"
     in_each = (
-        f"-p tcp -m connlabel --label {sampled} -m connlabel ! --label {heard} {jump}-UNHEARD",
+        f"{_sampling(slot).unheard} {jump}-UNHEARD",
         f"-p {'icmp' if version == 4 else 'ipv6-icmp'} {jump}-ICMP",  # noqa: PLR2004 - IPv4
         f"-m conntrack ! --ctstatus ASSURED {jump}",
     )
     return [
-        ("OUTPUT", f"{_SYN_ACK} {jump}-OWN"),
+        ("OUTPUT", f"{_SYN_ACK} {jump}-SENT"),
         *((hook.upper(), rule) for hook in _HOOKS for rule in in_each),
         ("POSTROUTING", f"-p tcp --tcp-flags SYN,ACK,RST SYN {jump}-SENT"),
     ]
