@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -177,16 +178,16 @@ def test_a_container_without_a_port_is_reported_with_a_hint(stage: DockerStage) 
     assert "docker run -p 80" in minuteman(stage, "status").stdout
 
 
+def ask() -> str:
+    with suppress(OSError), connected() as connection:
+        return answer(connection, b"".join(HALVES))
+    return "nobody"
+
+
 def asked_from(engine: Dockerd, name: str) -> set[str]:
     """Who answers four requests from a container's network namespace."""
     sandbox = engine.docker("inspect", "-f", "{{.NetworkSettings.SandboxKey}}", name).strip()
     root = engine.socket.with_name("mnt").readlink().parents[1] / "root"
-
-    def ask() -> str:
-        with suppress(OSError), connected() as connection:
-            return answer(connection, b"".join(HALVES))
-        return "nobody"
-
     return {in_namespace(f"{root}{sandbox.removeprefix('/var')}", ask) for _ in range(4)}
 
 
@@ -229,4 +230,36 @@ def test_containers_reach_a_vip_from_their_own_network_from_another_and_from_a_b
         assert asked_from(engine, "other") == {"web1", "web2"}, "the way back stays open while no daemon runs"
         remove_rules(cluster.netns(0))
         assert "minuteman" not in output("iptables", "-S", "DOCKER-USER")
+        engine.remove_all()
+
+
+@pytest.mark.kernel(timeout=1200)
+def test_a_container_that_dies_behind_dockers_proxy_is_passed_over(tmp_path: Path) -> None:
+    """A file names the published ports, and the engine's host has no daemon. So only the clients meet the fault."""
+    with two_hosts(tmp_path) as (cluster, engine):
+        for name in ("web1", "web2"):
+            engine.run(name, {}, "-p", "80", command="httpd -f -p 80 -h /www & echo $! >/tmp/pid; wait; exec sleep 1000")
+        # Without Docker's DNAT rules the proxy gets all connections, as it does with `--iptables=false`.
+        subprocess.run([*engine.inside, "iptables", "-t", "nat", "-F", "DOCKER"], check=True)
+        ports = [int(engine.docker("port", name, "80").split()[0].rpartition(":")[2]) for name in ("web1", "web2")]
+        backends = ", ".join(f'{{ address = "{cluster.address(0)}", port = {port} }}' for port in ports)
+        cluster.say(CLIENT, f'[[vip]]\nlisten = "{LABELS["minuteman.vip"]}"\nbackend = [{backends}]\n')
+        cluster.start([CLIENT])
+
+        def answers() -> set[str]:
+            return {in_namespace(cluster.netns(CLIENT), ask) for _ in range(8)}
+
+        def is_passed_over() -> bool:
+            names = answers()
+            (vip,) = cluster.ask(CLIENT, "/v1/backends")["vips"]
+            return names == {"web2"} and {row["port"] for row in vip["backends"] if row["cause"] == "lagging"} == {ports[0]}
+
+        until(lambda: answers() == {"web1", "web2"}, partial(cluster.log, CLIENT), 120)
+        engine.docker("exec", "web1", "/bin/sh", "-c", "read pid </tmp/pid; kill $pid")
+        until(is_passed_over, partial(cluster.log, CLIENT))
+        in_namespace(cluster.netns(CLIENT), partial(socket.create_connection, (cluster.address(0), ports[0]))).close()
+        engine.docker("exec", "web1", "httpd", "-p", "80", "-h", "/www")
+        until(lambda: answers() == {"web1", "web2"}, partial(cluster.log, CLIENT))
+        cluster.signal(CLIENT, signal.SIGTERM)
+        cluster.wait_ended(CLIENT, 120)
         engine.remove_all()
