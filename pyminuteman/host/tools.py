@@ -85,5 +85,6 @@ def _run(command: Sequence[str], stdin: str, extra: Mapping[str, str]) -> Answer
     stderr, code = split_report(stderr)
     if code is None:
         return Answer(125, error=f"{name} ended without an exit status")
-    line = " ".join(stderr.decode("utf-8", "replace").split())
+    # iptables repeats a warning for each rule with a conntrack label, which would leave no room for the error.
+    line = " ".join(" ".join(dict.fromkeys(stderr.decode("utf-8", "replace").splitlines())).split())
     return Answer(code, stdout.decode("utf-8", "replace"), line[:_ERROR_MAX])

@@ -37,6 +37,11 @@ def test_a_program_that_is_not_there() -> None:
     assert tools.run(["no-such-program"]) == tools.Answer(127, error="there is no no-such-program on this machine")
 
 
+def test_repeated_warnings_leave_room_for_the_error() -> None:
+    answer = tools.run(["sh", "-c", "(yes a warning | head -n 100; echo the error) >&2"])
+    assert answer.error == "a warning the error"
+
+
 def test_stderr_is_truncated_to_one_line() -> None:
     answer = tools.run(["sh", "-c", "cat; printf 'a\\n%0500d\\n' 7 >&2; exit 3"], stdin="in")
     assert (answer.code, answer.output, len(answer.error), "\n" in answer.error) == (3, "in", 300, False)
