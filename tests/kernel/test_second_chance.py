@@ -351,6 +351,7 @@ def test_a_client_is_refused_when_all_backends_refuse(site: Site, version: int, 
 @versions
 def test_good_connections_and_their_resets_are_not_reported(site: Site, version: int) -> None:
     port, _ = site.vip(version)
+    assert site.who(version, port) == BOTH  # iptables remembers SYNs that earlier tests dropped, until one gets through
     before = site.counters()
     for node in CLIENTS.values():
         assert site.who(version, port, (node, node)) == BOTH
