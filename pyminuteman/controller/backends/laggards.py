@@ -117,8 +117,8 @@ class Laggards:
 
     def _judge(self, now: float) -> None:
         suspects: dict[_Service, set[RawEndpoint]] = {}
-        for protocol, servers in (Protocol.TCP, self._with_streaks(now)), (Protocol.UDP, self._refusing(now)):
-            for server in servers:
+        for protocol, found in (Protocol.TCP, self._with_streaks(now)), (Protocol.UDP, self._refusing(now)):
+            for server in found:
                 for service in self._services_at(server, protocol):
                     suspects.setdefault(service, set()).add(server)
         lagging: dict[Pair, Lag] = {}
