@@ -2,8 +2,9 @@
 
 1. A connection is *bad* if the backend ends it without a byte, or sends none within the limit. That is five times what the
    siblings usually take, and at least a second.
-2. A backend *lags* if its latest connections are all bad, the siblings' record makes that no coincidence, and most of them are
-   clearly better. Long polls, idle pools and overload look bad on all backends alike, so they make none lag.
+2. A backend *lags* if its latest connections are all bad, the siblings' record makes that no coincidence, both as a whole and
+   during the streak, and most of them are clearly better. Long polls, idle pools and overload look bad on all backends
+   alike, so they make none lag.
 3. It is passed over for as long as its streak has lasted, within limits. Then it is on *trial*, and gets one connection. One
    good answer ends the streak.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum, auto
+from math import prod
 from statistics import median
 from typing import Final
 
@@ -59,6 +61,10 @@ def streak_of(samples: Sequence[Sample], limit_seconds: float, now: float) -> li
     return streak
 
 
+def _closes_at_once(streak: Sequence[Sample]) -> bool:
+    return all(sample.outcome is Outcome.CLOSED and sample.seconds <= LIMIT_SECONDS for sample in streak[:STREAK_MIN])
+
+
 class _Sibling:
     def __init__(self, samples: Sequence[Sample], limit_seconds: float, now: float) -> None:
         verdicts = [(sample.began, sample.is_bad(limit_seconds, now)) for sample in samples]
@@ -76,7 +82,7 @@ class _Sibling:
             return True
         if self.bad and self.bad[-1] > since:
             return False
-        if all(sample.outcome is Outcome.CLOSED and sample.seconds <= LIMIT_SECONDS for sample in streak[:STREAK_MIN]):
+        if _closes_at_once(streak):
             return True  # wlc gives all connections to a backend that ends each at once, so the others cannot show more
         if self.tried_at is not None and self.tried_at > streak[-1].began:
             return bool(self.good) and self.good[-1] == self.tried_at  # otherwise it may be stalling too
@@ -92,14 +98,31 @@ class Panel:
         self._now = now
         self._limit_seconds = max(LIMIT_SECONDS, _FACTOR * median(waits or [0.0]))
         self._siblings = [_Sibling(samples, self._limit_seconds, now) for samples in siblings]
-        bad, good = sum(len(one.bad) for one in self._siblings), sum(len(one.good) for one in self._siblings)
-        self._bad_share = (bad + 1) / (bad + good + 2)  # Laplace's rule of succession, so that few samples prove little
+        self._bad = sum(len(one.bad) for one in self._siblings)
+        self._good = sum(len(one.good) for one in self._siblings)
+
+    def _chance_of(self, streak: Sequence[Sample]) -> float:
+        """Its chance on a healthy backend, by Laplace's rule of succession, so that few samples prove little."""
+        bad, total = self._bad + 1, self._bad + self._good + 2
+        if _closes_at_once(streak):
+            return (bad / total) ** len(streak)  # the siblings may get no more samples, so a long streak must be enough
+        return prod((bad + seen) / (total + seen) for seen in range(len(streak)))
+
+    def _bad_share_during(self, streak: Sequence[Sample]) -> float:
+        """Siblings with a streak are left out, because they may be broken too."""
+        sound = [one for one in self._siblings if not one.has_streak]
+        first, last = streak[-1].began, streak[0].began
+        bad = sum(first <= began <= last for one in sound for began in one.bad)
+        good = sum(first <= began <= last for one in sound for began in one.good)
+        return bad / (bad + good + 1)
 
     def judge(self, samples: Sequence[Sample]) -> Lag | None:
         """Where the backend with these samples stands. None if it does not lag."""
         streak = streak_of(samples, self._limit_seconds, self._now)
-        if len(streak) < STREAK_MIN or self._bad_share ** len(streak) > _COINCIDENCE:
+        if len(streak) < STREAK_MIN or self._chance_of(streak) > _COINCIDENCE:
             return None
+        if self._bad_share_during(streak) ** len(streak) > _COINCIDENCE:
+            return None  # the clients have changed for all backends, as when a pool is opened
         if samples[-1].began - streak[0].began > _RECENT_SECONDS:
             return None  # that was long ago, and the new connection will show how it is now
         opinions = [sibling.is_better(streak) for sibling in self._siblings]
