@@ -123,6 +123,8 @@ def test_a_frozen_backend_stays_out_until_it_answers_a_waiting_connection() -> N
     host.rounds(10, DATA, to=[2, 3, 4], pause=1.5)
     assert (host.out(), host.thresholds()) == ({1: "lagging"}, {})
     host.sees(Segment(DATA, place(1), waiting[-1]))
+    assert host.thresholds() == {1: 1}
+    host.connect(1, DATA)
     assert host.out() == {}
 
 
@@ -167,6 +169,54 @@ def test_what_all_backends_do_is_no_fault(then) -> None:
         host.rounds(1, *then, pause=0.1)
         assert host.out() == {} or then, "a stall of all"
     assert host.out() == {}
+
+
+def test_a_pool_that_is_opened_on_all_backends_is_no_fault() -> None:
+    host = warm(web(2))
+    for _ in range(3):
+        host.connect(1)
+        host.connect(2)
+        host.connect(2, DATA)
+        host.wait(0.01)
+    host.rounds(10, DATA, to=[2], pause=0.5)
+    assert host.out() == {}
+
+
+@pytest.mark.parametrize(("then", "out"), [((DATA,), {1: "lagging"}), ((), {})], ids=["answered", "stalled"])
+def test_siblings_count_by_their_latest_connection_if_they_have_had_none_since(then, out) -> None:
+    host = warm()
+    host.connect(1)
+    host.wait(0.01)
+    host.rounds(1, *then, to=[2, 3, 4], pause=0.01)
+    host.wait(1.5)
+    host.rounds(9, to=[1], pause=0.01)
+    host.wait(0.5)
+    assert host.out() == {}
+    host.wait(1)
+    assert host.out() == out
+
+
+def test_a_streak_that_new_connections_have_left_far_behind_does_not_count() -> None:
+    host = warm()
+    host.rounds(3, FIN, to=[1])
+    host.wait(70)
+    host.connect(1)
+    host.rounds(6, FIN, to=[2])
+    assert host.out() == {2: "lagging"}
+
+
+def test_a_backend_on_this_host_is_judged_without_its_syns() -> None:
+    host = warm()
+    for port in (1, 2, 3):
+        host.sees(*(Segment(kind, place(1), ("10.9.9.8", port)) for kind in (SYN_ACK, FIN)))
+    assert host.out() == {1: "lagging"}
+
+
+def test_two_backends_that_lag_are_both_found_in_a_large_vip() -> None:
+    host = warm(web(14))
+    host.rounds(3, to=[1, 2])
+    host.rounds(3, DATA, to=range(3, 15), pause=0.5)
+    assert host.out() == {1: "lagging", 2: "lagging"}
 
 
 def test_siblings_that_have_failed_since_are_no_better() -> None:

@@ -130,4 +130,11 @@ class Panel:
             return None
         is_mute = all(sample.outcome in {Outcome.WAITING, Outcome.ABANDONED} for sample in streak[:STREAK_MIN])
         least_seconds = _MUTE_PAUSE_SECONDS if is_mute else _PAUSE_MIN_SECONDS
-        return phase(since=streak[-1].began, tried_at=samples[-1].began, now=self._now, least_seconds=least_seconds)
+        lag = phase(since=streak[-1].began, tried_at=samples[-1].began, now=self._now, least_seconds=least_seconds)
+        if lag is None and self._has_just_answered(streak):
+            return Lag.ON_TRIAL  # a late answer has cut its pause short, which must not skip the trial
+        return lag
+
+    def _has_just_answered(self, streak: Sequence[Sample]) -> bool:
+        answered = (sample for sample in streak if sample.outcome is Outcome.ANSWERED)
+        return any(self._now < sample.began + sample.seconds + TRIAL_SECONDS for sample in answered)
