@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum, auto
-from math import prod
+from math import factorial, prod
 from statistics import median
 from typing import Final
 
@@ -106,7 +106,9 @@ class Panel:
         bad, total = self._bad + 1, self._bad + self._good + 2
         if _closes_at_once(streak):
             return (bad / total) ** len(streak)  # the siblings may get no more samples, so a long streak must be enough
-        return prod((bad + seen) / (total + seen) for seen in range(len(streak)))
+        # Each bad connection makes the next more likely. That would keep a frozen backend in use for a fourth timeout even
+        # beside sixty good answers, so the shortest streak counts as it would without this.
+        return prod((bad + seen) / (total + seen) for seen in range(len(streak))) / factorial(STREAK_MIN)
 
     def _bad_share_during(self, streak: Sequence[Sample]) -> float:
         """Siblings with a streak are left out, because they may be broken too."""
