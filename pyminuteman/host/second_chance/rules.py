@@ -145,8 +145,8 @@ def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[
         answering.append(sampling.draw_at_answer(ip, f"sampled{version}", ours))
         if DATAGRAMS[version] in services:
             errors.append(sampling.errors(f"meta l4proto {icmp} {unreachable}"))
-    samples = [*sampling.until_heard(), *errors]
-    arriving = [*samples, "ct status & assured == 0 jump opening"]
+    first = [*errors, sampling.shortcut()]  # an error about a UDP flow has that flow's status
+    arriving = [*first, *sampling.until_heard(), "ct status & assured == 0 jump opening"]
     return {
         "refusals": refusals,
         "repeats": repeats,
@@ -158,8 +158,9 @@ def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[
         "input": ['iif "lo" accept', *arriving],  # what comes in over lo has been seen in the output hook
         "forward": arriving,
         "output": [
+            *first,
             *answering,
-            *samples,
+            *sampling.until_heard(),
             "ct status & assured == assured accept",
             f"meta mark {RESET_MARK:#x} tcp dport {number} queue num {number} bypass",
             f"{syn} ct status & confirmed == 0 goto sending",

@@ -40,6 +40,10 @@ class NftSampling:
         answer = f"tcp flags & (syn | ack | rst) == syn | ack {_nft_lacks(self._sampled)}"
         return f"{answer} {ours} {self._draw(backends, f'{ip} saddr . tcp sport')}"
 
+    def shortcut(self) -> str:
+        """Lets the packets of an established connection skip the other rules, unless it is sampled and not heard yet."""
+        return f"ct status & assured == assured ct label & ({self._sampled} | {self._heard}) != {self._sampled} accept"
+
     def until_heard(self) -> list[str]:
         unheard = f"ct label {self._sampled} {_nft_lacks(self._heard)}"
         return [
