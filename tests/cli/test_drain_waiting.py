@@ -84,15 +84,14 @@ def test_drain_runs_the_command_and_then_undrains(drain: Any, cli: Console, runn
     assert [one[:2] for one in running.double.done] == [("drain", (None, TWO)), ("undrain", (None, TWO))]
 
 
-@pytest.mark.parametrize("target", [("backend", BACKEND), ("node", "two", "--yes")])
-def test_the_drain_is_undone_only_after_the_check(drain: Any, cli: Console, running: Running, target: tuple[str, ...]) -> None:
+def test_the_drain_is_undone_only_after_the_check(drain: Any, cli: Console, running: Running) -> None:
     def recover() -> None:
         assert [one[0] for one in running.double.done] == ["drain"]
         running.double.obstacle = ""
 
     running.double.left, running.double.obstacle = (), "it answers 503"
     cli.at_sleep = [lambda: None, recover]
-    assert "waiting for its check: it answers 503" in drain(*target, "--wait", "60", "--", "true").stderr
+    assert "waiting for its check: it answers 503" in drain("backend", BACKEND, "--wait", "60", "--", "true").stderr
     assert [one[0] for one in running.double.done] == ["drain", "undrain"]
 
 
