@@ -182,3 +182,8 @@ def test_version_0_2_0_can_replace_and_remove_what_a_killed_process_has_left() -
     from_elsewhere = {(chain, target) for chain, target in leads if target in known and chain not in known}
     assert {chain for chain, _ in from_elsewhere} == {"INPUT", "FORWARD", "OUTPUT", "POSTROUTING"}
     assert {target for _, target in from_elsewhere} == {"MINUTEMAN-RETRY", "MINUTEMAN-RETRY-SENT"}
+
+
+def test_the_request_that_loads_the_module_only_counts_entries() -> None:
+    ((kind, payload),) = netlink.messages(nfnetlink.count_flows())
+    assert (kind, nfnetlink.attributes_of_message(payload)) == (0x105, {})  # IPCTNL_MSG_CT_GET_STATS
