@@ -41,6 +41,7 @@ def test_hosts(gossip, probe, has_lasted, reach) -> None:
         ({"result": FAILED}, {}, Trouble.UNHEALTHY),
         ({"silent_seconds": 9}, {}, Trouble.SILENT),
         ({"silent_seconds": 10}, {}, Trouble.EJECTED),
+        ({"silent_seconds": 10, "silent_probes": 5}, {}, Trouble.SILENT),
         ({"silent_seconds": 60}, {"check": GOOD}, Trouble.SILENT),
         ({"silent_seconds": 1}, {"siblings": UNKNOWN}, Trouble.NONE),
         ({"silent_seconds": 1}, {"siblings": UNKNOWN, "before": Trouble.SILENT}, Trouble.SILENT),
@@ -55,7 +56,7 @@ def test_hosts(gossip, probe, has_lasted, reach) -> None:
     ],
 )
 def test_backends(seen, context, trouble) -> None:
-    probes = BackendProbes(endpoint=key(1), **{"result": SILENT, **seen})
+    probes = BackendProbes(endpoint=key(1), **{"result": SILENT, "silent_probes": 10, **seen})
     others = {name: value for name, value in context.items() if name not in {"siblings", "well"}}
     siblings = Siblings(context.get("siblings", GOOD), context.get("well", False))
     before = asdict(probes)

@@ -26,7 +26,14 @@ from random import Random
 from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.records import DEAD_SECONDS, FLAP_SECONDS, BackendProbes, HostProbes, Scheduled
+from pyminuteman.controller.backends.records import (
+    DEAD_PROBES,
+    DEAD_SECONDS,
+    FLAP_SECONDS,
+    BackendProbes,
+    HostProbes,
+    Scheduled,
+)
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.results import Result
 from pyminuteman.vips.model import BackendKey
@@ -292,6 +299,7 @@ class Probes:
             # A longer gap since the last probe is a pause of this process, in which the backend may have answered.
             gap = now - probes.checked_at if probes.result is Result.SILENT else 0.0
             probes.silent_seconds += max(probe.timeout_seconds, min(gap, probe.timeout_seconds + _BACKOFF_MIN_SECONDS))
+            probes.silent_probes += DEAD_PROBES if probe.path else 1  # the timeout of a check is the operator's choice
             probes.is_repeating = _may_be_a_lost_packet(probes)
             if probes.is_repeating:
                 return False
@@ -368,6 +376,7 @@ def _end_silence(probes: BackendProbes, probe: Probe, now: float, *, is_late: bo
     elif now - probes.lapsed_at > _STRAIN_SECONDS:
         probes.lapses = 0
     probes.silent_seconds = 0.0
+    probes.silent_probes = 0
     probes.has_strained_sibling = False
     probes.is_repeating = False
 

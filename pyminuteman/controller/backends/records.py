@@ -20,6 +20,8 @@ FLAP_SECONDS: Final = 120.0
 _LASTING_SECONDS: Final = (3.0, 10.0, 20.0)
 """How long a silence must last to be believed, by the number of lapses. A server with 40 % too many clients drops about four of
 five SYNs, since those clients repeat theirs. So it often misses a dozen probes in a row, and practically never eighty."""
+DEAD_PROBES: Final = 10
+"""It takes so many silent probes too. After the answer to a repeated SYN, each waits for 2 s, and five of them prove little."""
 _PROBATION_MAX_SECONDS: Final = 60.0
 
 
@@ -73,6 +75,7 @@ class BackendProbes(Scheduled):
     own_path: str = ""
     own_path_until: float = -inf
     silent_seconds: float = 0.0
+    silent_probes: int = 0
     has_strained_sibling: bool = False
     syn_lost_at: float = -inf
     lapses: int = 0
@@ -99,7 +102,7 @@ class BackendProbes(Scheduled):
 
     @property
     def is_dead(self) -> bool:
-        return self.has_lasting_silence and self.silent_seconds >= DEAD_SECONDS
+        return self.has_lasting_silence and self.silent_seconds >= DEAD_SECONDS and self.silent_probes >= DEAD_PROBES
 
     @property
     def probation_ends_at(self) -> float:
