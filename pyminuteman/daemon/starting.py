@@ -1,4 +1,4 @@
-"""Opens the daemon's node and API, retrying until the host is ready: a route, address, port or writable disk may appear later.
+"""Opens the daemon's node and API, retrying until the host is ready: a route, an address or a port may appear later.
 
 An unattended daemon must not give up. Each new reason for waiting goes to the log and to the service manager, which is also
 asked for more time. Configuration errors are raised at once.

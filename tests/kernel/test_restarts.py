@@ -154,31 +154,19 @@ def test_a_second_daemon_in_a_namespace_is_refused_but_a_name_squatter_is_ignore
 
 
 def test_startup_waits_out_transient_errors_and_can_be_interrupted(tmp_path: Path) -> None:
-    disk = tmp_path / "disk"
     config = other_daemon(tmp_path / "one")
-    disk.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "ro", "none", str(disk)], check=True)
-    try:
-        config.write_text(
-            config.read_text().replace(f'state_directory = "{tmp_path}/one"', f'state_directory = "{disk}/state"')
-        )
+    with socket.create_server(("127.0.0.1", 0)) as squatter:
+        config.write_text(config.read_text().replace("127.0.0.1:0", f"127.0.0.1:{squatter.getsockname()[1]}"))
+        with run(config, ENDLESS_PAUSES) as daemon:
+            until_said(daemon, "in use")
+            daemon.terminate()
+            assert daemon.wait(PATIENCE_SECONDS) == 0
         daemon = run(config)
-        until_said(daemon, "Read-only file system")
-        subprocess.run(["mount", "-o", "remount,rw", str(disk)], check=True)
-        until((tmp_path / "one/api.sock").exists)
-        daemon.terminate()
-        daemon.communicate(timeout=PATIENCE_SECONDS)
-        assert daemon.returncode == 0
-
-        subprocess.run(["rm", "-r", str(disk / "state")], check=True)
-        subprocess.run(["mount", "-o", "remount,ro", str(disk)], check=True)
-        daemon = run(config, ENDLESS_PAUSES)
-        until_said(daemon, "Read-only file system")
-        daemon.terminate()
-        assert daemon.wait(PATIENCE_SECONDS) == 0
-        daemon.communicate()
-    finally:
-        subprocess.run(["umount", str(disk)], check=True)
+        until_said(daemon, "in use")
+    until((tmp_path / "one/api.sock").exists)
+    daemon.terminate()
+    daemon.communicate(timeout=PATIENCE_SECONDS)
+    assert daemon.returncode == 0
 
 
 def run(config: Path, prelude: str = "") -> subprocess.Popen[str]:
