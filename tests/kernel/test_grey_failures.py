@@ -440,7 +440,11 @@ def test_with_ops_an_error_that_this_host_only_forwards_counts_too(site: Site) -
 
 @pytest.mark.parametrize(("version", "client"), [first_only(4, "container"), (6, "host")])
 def test_a_dead_udp_server_on_this_host_loses_its_datagrams(site: Site, version: int, client: str) -> None:
-    stream = Stream(site, version, CLIENTS[client], (HOST, SECOND), "ops")
+    stream = Stream(site, version, CLIENTS[client], (HOST, SECOND))
+    if stream.chosen != HOST:  # the scheduler gives the next flow to the backend that has none
+        stream.sender = site.socket(CLIENTS[client], version, socket.SOCK_DGRAM)
+        site.close_later(stream.sender.close)
+        stream.wait_until_some_reach(HOST, site.log)
     stream.collectors[HOST].close()
     stream.wait_until_all_reach(SECOND, site.log)
 
