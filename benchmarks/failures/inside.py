@@ -89,7 +89,8 @@ def prepare(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> bool:
 def wait_for_hosts(cluster: DaemonCluster, ours: Sequence[Lane]) -> bool:
     """Wait until our hosts have their VIPs. Returns whether they have the rules of the second chance."""
     for lane in ours:
-        cluster.wait_until(lambda lane=lane: lane.address in run_on(cluster, lane.host, ["ip", "address"]), "the VIP is local")
+        routes = ["ip", "route", "show", "table", "local", lane.address]  # a floating address is not on a standby's devices
+        cluster.wait_until(lambda lane=lane, routes=routes: run_on(cluster, lane.host, routes), "the VIP is local")
     with contextlib.suppress(TimeoutError):
         cluster.wait_until(lambda: all(second_chance_filter(cluster, lane.host) for lane in ours), "rules", _RULES_SECONDS)
         return True
