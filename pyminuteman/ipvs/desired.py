@@ -9,7 +9,7 @@ from typing import Final
 
 from pyminuteman._util.arguments import check_kind
 from pyminuteman.ipvs.destination import Destination
-from pyminuteman.ipvs.plan import check_scope
+from pyminuteman.ipvs.plan import check_keys, check_scope
 from pyminuteman.ipvs.scope import Scope
 from pyminuteman.ipvs.service import Service
 from pyminuteman.ipvs.snapshot import Desired, Snapshot
@@ -84,12 +84,14 @@ class Packer:
 
     def _previous_rows(self, services: list[Service]) -> list[object]:
         """The previous destinations of these services, after the list of services has changed."""
+        if not self._services:
+            return [self] * len(services)
         known = dict(zip([service.packed for service in self._services], self._rows, strict=True))
         return [known.get(getattr(service, "packed", b""), self) for service in services]
 
     def _pack_new(self, services: list[Service], rows: list[Collection[Destination]]) -> Snapshot:
         table = self._pack(services, rows)
-        check_scope([service.key.packed for service in services], self._scope)
+        check_keys((service.key for service in services), self._scope)
         return table
 
 

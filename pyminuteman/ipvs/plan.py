@@ -290,10 +290,14 @@ def check_features(plan: Plan, features: Features) -> None:
 
 def check_scope(wanted: Iterable[bytes], scope: Scope) -> None:
     """Raise OutsideScope if one of the packed keys is not in scope."""
+    check_keys(map(ServiceKey.from_packed, wanted), scope)
+
+
+def check_keys(wanted: Iterable[ServiceKey], scope: Scope) -> None:
+    """As :func:`check_scope`, for callers that have the keys: unpacking one takes longer than checking it."""
     if scope.is_everything:
         return
-    for packed in wanted:
-        key = ServiceKey.from_packed(packed)
+    for key in wanted:
         if key not in scope:
             raise OutsideScope(f"{key} is desired but outside the scope ({scope})")
 

@@ -51,7 +51,12 @@ class Scope:
                 return False
             size = 4 if key.family == IPV4 else 16
             value = int.from_bytes(key.packed[4 : 4 + size], "big")
-            return any(family == key.family and value >> (size * 8 - prefix) == bits for family, bits, prefix in parsed)
+            for family, bits, prefix in parsed:
+                if family != key.family:
+                    continue
+                if value >> (size * 8 - prefix) == bits:
+                    return True
+            return False
 
         return cls(contains, " ".join(map(str, networks)))
 

@@ -20,6 +20,14 @@ def test_networks_cover_the_addresses_in_them_and_no_marks(key: ServiceKey) -> N
     assert (key in Scope.networks(*NETWORKS)) == inside
 
 
+@pytest.mark.parametrize(
+    ("address", "inside"),
+    [("10.0.0.1", True), ("192.168.0.1", True), ("fd00::1", True), ("11.0.0.1", False), ("a00::1", False)],
+)
+def test_every_network_of_the_same_family_is_tried(address: str, inside: bool) -> None:
+    assert (ServiceKey.tcp(address, 80) in Scope.networks(*NETWORKS)) == inside
+
+
 @given(keys)
 def test_scopes_combine_as_sets(key: ServiceKey) -> None:
     networks, marks = Scope.networks("10.0.0.0/8", "fd00::/8"), Scope.fwmarks(1, range(2**31, 2**32))
