@@ -111,10 +111,12 @@ class Drain:
         skips = self.policy.skips
         for packed, (service, rows) in sorted(current.entries.items()):
             want = wanted.get(packed, (service, b""))
+            staying = set(destination_keys(want[1]))
+            if staying.issuperset(destination_keys(rows)):  # most changes remove nothing, and unpacking the key is slow
+                continue
             key = ServiceKey.from_packed(packed)
             timeout = self.policy.timeout(key)
             if timeout and can_hold_weight_0(want):
-                staying = set(destination_keys(want[1]))
                 for row in destination_rows(rows):
                     if row[_KEY] not in staying and not (skips and skips(key, Destination.from_packed(row))):
                         yield (packed, row[_KEY]), key, timeout, row

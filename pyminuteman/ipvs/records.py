@@ -30,6 +30,7 @@ SERVICE_KEY_SIZE: Final = SERVICE_KEY.size
 SERVICE_SIZE: Final = SERVICE.size
 DESTINATION_SIZE: Final = DESTINATION.size
 DESTINATION_KEY_SIZE: Final = 20
+_DESTINATION_KEY: Final = Struct(f"{DESTINATION_KEY_SIZE}s{DESTINATION_SIZE - DESTINATION_KEY_SIZE}x")
 OPERATION_SIZE: Final = OPERATION.size
 WEIGHT: Final = slice(DESTINATION_KEY_SIZE, DESTINATION_KEY_SIZE + 4)
 """The weight in a destination's record."""
@@ -82,8 +83,7 @@ def destination_rows(destinations: bytes) -> list[bytes]:
 
 def destination_keys(destinations: bytes) -> list[bytes]:
     """The keys of flat destinations, in their order."""
-    size = DESTINATION_KEY_SIZE
-    return [destinations[at : at + size] for at in range(0, len(destinations), DESTINATION_SIZE)]
+    return [key for (key,) in _DESTINATION_KEY.iter_unpack(destinations)]
 
 
 def flatten(entries: list[Entry]) -> Flat:

@@ -49,6 +49,13 @@ def test_a_removed_destination_takes_no_new_connections_and_keeps_the_old_ones()
     assert setting.rows() == (A0, B)
 
 
+def test_a_replaced_destination_drains_although_the_service_has_as_many_as_before() -> None:
+    setting = Setting()
+    setting.fake.connect(WEB.key, A, 1)
+    assert setting.converge(B, C) == [(A, 10.0)]
+    assert setting.rows() == (A0, B, C)
+
+
 def test_a_drain_ends_when_its_connections_have_ended() -> None:
     setting = Setting()
     setting.fake.connections.append("TCP 0A000009 8A3C 0B000001 0050 0A000001 1F90 FIN_WAIT 110")
