@@ -190,7 +190,7 @@ class NetlinkBackend:
                 services, rows, keys = [services[at] for at in order], [rows[at] for at in order], in_order
             counts = [len(destinations) for destinations in rows]
             packed = [row.packed for destinations in rows for row in destinations]
-            flat = bytearray().join(packed)
+            flat = bytearray(b"".join(packed))  # bytearray.join takes twice as long
         except (AttributeError, TypeError):
             return pack_table(services, rows)
         whole = sum(counts) == len(packed) and len(flat) == len(packed) * records.DESTINATION_SIZE
