@@ -272,8 +272,10 @@ class IPVSTable:
         Args:
             desired: Services to their destinations. Keep unchanged tuples of destinations from call to call: the cost then
                 grows with what changed.
-            audit: Read the kernel's table. False uses the copy cached by the last call, which is faster but misses outside
-                changes: audit periodically.
+            audit: Whether to read the kernel's table first, which is most of the cost of a small change to a large table.
+                Pass False if you change such a table often. ``desired`` is then compared with the table as this object last
+                saw or left it, so what others have changed since is neither seen nor repaired. Therefore also call with True
+                now and then. The table is read anyway if nothing is cached: at first, after :meth:`apply`, or after a failure.
             only: Compare only these services, desired or not, which is cheaper. ``desired`` must contain no others.
             attempts: How often to read and plan before giving up, at least 1.
             progress: As in :meth:`apply`.
