@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.conftest import ROOT
-from tests.kernel.test_embedded_node import SECONDS, hosts  # noqa: F401 - a fixture
+from tests.kernel.test_embedded_node import SECONDS, VIP, hosts  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.kernel
 
@@ -54,15 +54,19 @@ def start(cluster, host, code):
     return program
 
 
-def test_neither_a_slow_nor_a_broken_release_loses_a_request(hosts, tmp_path):  # noqa: F811
+def code_of_the_page():
     (code,) = re.findall(r"(?ms)^```python\n(.*?)^```$", (ROOT / "docs/how-to/deploy-from-python.md").read_text())
-    (tmp_path / "release.py").write_text(RELEASE)
-    program = start(hosts, 0, code)
-    start(hosts, 1, FOLLOWER)
+    return code
+
+
+def check_three_releases(hosts, program, *, vip, client_hosts, patience_seconds):  # noqa: F811
+    """Have the program on host 0 deploy a good, a slow and a broken release, while each client sends requests."""
+    directory = hosts.directory
+    (directory / "release.py").write_text(RELEASE)
     answers, stopping = [], threading.Event()
 
     def release(name, status, gate):
-        program.stdin.write(f"{sys.executable} -S {tmp_path}/release.py {name} {status} {gate}\n".encode())
+        program.stdin.write(f"{sys.executable} -S {directory}/release.py {name} {status} {gate}\n".encode())
         program.stdin.flush()
 
     def results():
@@ -70,22 +74,22 @@ def test_neither_a_slow_nor_a_broken_release_loses_a_request(hosts, tmp_path):  
 
     def load(host):
         while not stopping.is_set():
-            answers.append(hosts.who(host).removeprefix("HTTP/1.0 200 X\r\n\r\n"))
+            answers.append(hosts.who(host, vip).removeprefix("HTTP/1.0 200 X\r\n\r\n"))
 
     def more_requests():
         count = len(answers)
         hosts.until(lambda: len(answers) > count + 30)
 
-    release("first", 200, tmp_path)
-    hosts.until(lambda: results() and list(hosts.weights(1).values()) == [1, 1] and hosts.who(1).endswith("first"))
-    with ThreadPoolExecutor(4) as clients:
-        loads = clients.map(load, (0, 0, 1, 1))
+    release("first", 200, directory)
+    hosts.until(lambda: results() and list(hosts.weights(1).values()) == [1, 1] and hosts.who(1, vip).endswith("first"))
+    with ThreadPoolExecutor(len(client_hosts)) as clients:
+        loads = clients.map(load, client_hosts)
         try:
-            with hosts.connect(1) as lingering:
-                release("slow", 200, tmp_path / "gate")
+            with hosts.connect(1, vip) as lingering:
+                release("slow", 200, directory / "gate")
                 hosts.until(lambda: len(hosts.weights(1)) == 3)
                 more_requests()
-                (tmp_path / "gate").touch()
+                (directory / "gate").touch()
                 hosts.until(lambda: "slow" in answers)
                 for _ in range(4):
                     more_requests()
@@ -93,7 +97,7 @@ def test_neither_a_slow_nor_a_broken_release_loses_a_request(hosts, tmp_path):  
                 lingering.sendall(b"?")
                 assert lingering.recv(99).endswith(b"first")
             hosts.until(lambda: len(results()) == 2)
-            release("broken", 500, tmp_path)
+            release("broken", 500, directory)
             hosts.until(lambda: len(results()) == 3)
             more_requests()
         finally:
@@ -102,6 +106,12 @@ def test_neither_a_slow_nor_a_broken_release_loses_a_request(hosts, tmp_path):  
     assert set(answers) == {"first", "slow"}
     assert set(answers[-30:]) == {"slow"}
     assert results()[:2] == ["deployed", "deployed"]
-    assert re.match(r"failed: \S+:8005 is not ready after 20 s: .*500", results()[2])
+    assert re.match(rf"failed: \S+:8005 is not ready after {patience_seconds} s: .*500", results()[2])
     program.stdin.close()
     assert program.wait(SECONDS) == 0, hosts.log(0)
+
+
+def test_neither_a_slow_nor_a_broken_release_loses_a_request(hosts):  # noqa: F811
+    program = start(hosts, 0, code_of_the_page())
+    start(hosts, 1, FOLLOWER)
+    check_three_releases(hosts, program, vip=VIP, client_hosts=(0, 0, 1, 1), patience_seconds=20)
