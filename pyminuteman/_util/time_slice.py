@@ -20,7 +20,8 @@ SLICE_SECONDS: Final = 0.005
 Equals the default GIL switch interval.
 """
 _LONG_SECONDS: Final = 0.1
-_REST_MAX_SECONDS: Final = 1.0
+_REST_MAX_SECONDS: Final = 0.25
+"""A client that needs another backend may be waiting for the next round."""
 
 
 class TimeSlice:
@@ -39,8 +40,8 @@ class TimeSlice:
 class Rest:
     """Makes a loop rest after a round that kept the processor busy for long.
 
-    Health checks start one batch in each turn of the event loop. If every batch brought news that caused another long round,
-    thousands of failing backends would leave no time to check the others.
+    Health checks that run in Python start one batch in each turn of the event loop. If every batch brought news that caused
+    another long round, thousands of failing backends would leave no time to check the others.
     """
 
     def __init__(self) -> None:
@@ -50,7 +51,7 @@ class Rest:
         # A pause of the whole process is no work, and on a test's clock work takes no time.
         worked = min(trio.current_time() - self._began[0], time.thread_time() - self._began[1])
         if worked > _LONG_SECONDS:
-            await trio.sleep(min(2 * worked, _REST_MAX_SECONDS))
+            await trio.sleep(min(worked, _REST_MAX_SECONDS))
         else:
             await trio.lowlevel.checkpoint()
 

@@ -257,7 +257,7 @@ class Controller:
         # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
         if self._out_at_start and self.overrides.node_drains.keys() - agents.keys():
             operator = replace(operator, drained=operator.drained.union(*self._out_at_start.values()))
-        self.steering.decide(results, now, ClusterNews(hosts=hosts, nodes=self._nodes(), operator=operator))
+        yield from self.steering.deciding(results, now, ClusterNews(hosts=hosts, nodes=self._nodes(), operator=operator))
         self._table.set_unknown(self._may_be_wanted(sources))
         self._table.set_removed(dead=self.states.hosts.dead, dismissed=frozenset(self._dismissed))
         state = yield from self._builder.refreshing(self.states.hosts.reach)

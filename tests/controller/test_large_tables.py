@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -51,22 +52,57 @@ def backends(size, agent=""):
     return [Backend(f"10.0.{1 + at // 250}.{1 + at % 250}", 80, agent=agent) for at in range(size)]
 
 
-@pytest.mark.parametrize("evidence", [verdicts.BAD, verdicts.UNHEALTHY, "own checks"])
+def failing(size, evidence):
+    """A node with one large VIP, and the results of its own checks."""
+    listed = backends(size, agent="10.0.0.1")
+    entries = encode([Claim(VIP(KEY, listed), "file")])
+    results = {}
+    if evidence == "own checks":
+        results = {one.key: SILENT for one in listed}
+    else:
+        entries |= {f"{evidence}{one.key}": b"refused" for one in listed[::2]}
+    node = Node(entries)
+    node.begin()
+    return node, results
+
+
+EVIDENCE = pytest.mark.parametrize("evidence", [verdicts.BAD, verdicts.UNHEALTHY, "own checks"])
+
+
+@EVIDENCE
 def test_failing_backends_cost_no_more_than_their_number(evidence):
     def cost(size):
-        listed = backends(size, agent="10.0.0.1")
-        entries = encode([Claim(VIP(KEY, listed), "file")])
-        results = {}
-        if evidence == "own checks":
-            results = {one.key: SILENT for one in listed}
-        else:
-            entries |= {f"{evidence}{one.key}": b"refused" for one in listed[::2]}
-        node = Node(entries)
-        node.begin()
+        node, results = failing(size, evidence)
         work = node.controller.look([], results, 100.0)
         return calls_of(lambda: list(work))
 
     assert cost(400) < 5 * cost(100)
+
+
+@EVIDENCE
+def test_a_decision_on_many_failing_backends_pauses_often_and_shows_no_half_result(evidence):
+    node, results = failing(400, evidence)
+    steering = node.controller.steering
+    results = {key: replace(health, has_passed=True, failure=Result.REFUSED) for key, health in results.items()}
+
+    def shown():
+        return dict(steering.verdicts.failures), steering.states.failing, steering.states.out_without_daemon()
+
+    list(node.controller.look([], results, 100.0))
+    before, work, pieces = shown(), node.controller.look([], results, 101.0), []
+    assert any(before)
+    while work.gi_frame is not None:
+        pieces.append(calls_of(lambda: next(work, None)))
+        assert len(pieces) % 50 or shown() == before
+    assert max(pieces) < sum(pieces) / 4
+
+
+def test_the_backends_that_are_out_are_not_searched_again_without_a_decision():
+    node, results = failing(400, verdicts.BAD)
+    list(node.controller.look([], results, 100.0))
+    find = node.controller.states.out_without_daemon
+    assert calls_of(find) > 200
+    assert calls_of(find) < 5
 
 
 def read_copies(vips):
@@ -208,7 +244,7 @@ async def test_results_of_checks_make_room_for_a_new_vip(limits):
         assert "the store has no room for" in text
 
 
-@pytest.mark.parametrize(("elapsed", "busy", "rests"), [(0.3, 0.3, 0.6), (5, 5, 1), (0.02, 0.02, 0), (30, 0.01, 0)])
+@pytest.mark.parametrize(("elapsed", "busy", "rests"), [(0.2, 0.2, 0.2), (5, 5, 0.25), (0.02, 0.02, 0), (30, 0.01, 0)])
 @on_virtual_clock
 async def test_a_loop_rests_after_long_work_and_not_after_a_pause(monkeypatch, elapsed, busy, rests):
     monkeypatch.setattr(time_slice, "time", SimpleNamespace(thread_time=iter([0, busy]).__next__))

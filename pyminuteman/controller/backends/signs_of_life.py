@@ -77,8 +77,8 @@ class OpenConnections:
 
     def __init__(self, states: BackendStates) -> None:
         self._states = states
-        self._out: set[BackendKey] = set()
-        self._without_clients: set[BackendKey] = set()
+        self._out: frozenset[BackendKey] = frozenset()
+        self._without_clients: frozenset[BackendKey] = frozenset()
         """A backend that is out gets no new connections, so the counters need not be read again for these."""
         self._packets: dict[str, int] = {}
 

@@ -13,6 +13,7 @@ from heapq import nsmallest
 from math import inf
 from typing import Final
 
+from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends import roles, rule, siblings
 from pyminuteman.controller.backends.comparison import Lag
@@ -99,23 +100,32 @@ class BackendStates:
         """The backends whose default check fails in a way that overload can explain too."""
         self._good_siblings: dict[tuple[VIPKey, bool], bool] = {}
         """By VIP and address family, within one decision. Each failing backend would search its VIP again."""
+        self._decisions = 0
+        self._out: frozenset[BackendKey] = frozenset()
+        self._out_as_of = 0, 0
+        """The last result of :meth:`out_without_daemon`, which is asked for every second, and the counts that it belongs to."""
 
     # Deciding
 
     def decide(self, known: Knowledge, now: float) -> Adjustments:
         """Return the operator's adjustments with the trouble of each backend, and schedule the probes that are needed."""
+        return at_once(self.deciding(known, now))
+
+    def deciding(self, known: Knowledge, now: float) -> Pieces[Adjustments]:
+        """:meth:`decide` in pieces. The table must not change meanwhile. A probe that ends then causes another decision."""
         self._known = known
         self._decide_hosts(now)
-        self._follow_reports()
-        self._follow_checks(now)
+        yield from self._follow_reports()
+        yield from self._follow_checks(now)
         self._replicas = roles.possible_replicas(known.of_vips, self.table)
-        self._watch(now)
+        yield from self._watch(now)
         troubles: dict[BackendTarget, Trouble] = dict(known.unadmitted.items())
         unhealthy: set[Pair] = set()
         for vip_key, keys in self._troubled().items():
             vip = self.table.vips[vip_key]
             of_siblings = self._follow_probes(vip, keys, now)
             for key in keys:
+                yield
                 trouble, is_unhealthy = rule.grade(self._evidence(vip, key, of_siblings[":" in key.address]))
                 if trouble:
                     troubles[vip_key, key] = trouble
@@ -124,6 +134,7 @@ class BackendStates:
         self._count_ejections(troubles, unhealthy)
         other_roles = roles.of_other_vips(known.of_vips, self.table) | set(filter(self._accepts_connections, self._replicas))
         self._last = replace(known.operator, unhealthy=frozenset(unhealthy), troubles=troubles, other_roles=other_roles)
+        self._decisions += 1
         return self._last
 
     def _accepts_connections(self, pair: Pair) -> bool:
@@ -140,23 +151,24 @@ class BackendStates:
                 if not self.table.takes_connections(vip.key, backend.key):
                     self.doubt(vip, backend, now)
 
-    def _follow_reports(self) -> None:
+    def _follow_reports(self) -> Pieces[None]:
         self._reports = {}
         for (only, key), check in self._known.reports.items():
+            yield
             for vip in self.table.vips_with(key):
                 if only in {None, vip} and (vip, key) not in self._known.of_vips:
                     self._reports[vip, key] = check
 
-    def _follow_checks(self, now: float) -> None:
+    def _follow_checks(self, now: float) -> Pieces[None]:
         """Sort the failures of this node's default checks into proofs, and timeouts that probes must confirm."""
         failing: set[BackendKey] = set()
         self._timing_out = set()
         self._good_siblings = {}
         failed = [(key, health) for key, health in self._known.checks.items() if health.confirmed and not health.healthy]
-        failed.sort(
-            key=lambda pair: -pair[1].since
-        )  # a sibling that has answered since the last failure clears all earlier ones
+        # A sibling that has answered since the last failure clears all earlier ones.
+        failed.sort(key=lambda pair: -pair[1].since)
         for key, health in failed:
+            yield
             if not self._is_about_the_backend(key, health, now):
                 continue
             may_be_overload = health.failure is Result.SILENT and self._known.only_connects(key)
@@ -199,14 +211,16 @@ class BackendStates:
         unchecked = [backend for backend in self.usable(vip, key.address) if backend.key not in checks]
         return self.find_answering(vip, unchecked, since, now) is Verdict.GOOD
 
-    def _watch(self, now: float) -> None:
+    def _watch(self, now: float) -> Pieces[None]:
         """Probe the backends of which clients tell this host nothing, and those that a check accuses. Forget the idle ones."""
         watched: dict[BackendKey, str | None] = dict.fromkeys(self._timing_out)
         for vip, backend, check in self._to_watch():
+            yield
             if backend.key not in self._known.checks and self._is_up(backend):
                 self._probes_of(vip, backend)
                 watched[backend.key] = check
         for key, probes in list(self.probes.backends.items()):
+            yield
             if not self.table.vips_with(key) or (probes.is_idle(now) and key not in watched):
                 self.probes.forget(key)
                 continue
@@ -401,10 +415,16 @@ class BackendStates:
         probes = self.probes.backends.get(backend.key)
         if probes is not None and probes.result is not None:
             return probes.result in _NO_HANDSHAKE
-        return backend.key in self.failing and self._known.checks[backend.key].failure in _NO_HANDSHAKE
+        health = self._known.checks.get(backend.key)  # it may be newer than ``failing``, during a decision
+        return health is not None and backend.key in self.failing and health.failure in _NO_HANDSHAKE
 
-    def out_without_daemon(self) -> set[BackendKey]:
+    def out_without_daemon(self) -> frozenset[BackendKey]:
         """The TCP backends that have failed and take no connections, if no daemon speaks for their host."""
+        if self._out_as_of != (as_of := (self._decisions, self.table.resolved)):
+            self._out, self._out_as_of = self._find_out_without_daemon(), as_of
+        return self._out
+
+    def _find_out_without_daemon(self) -> frozenset[BackendKey]:
         found = set()
         for (vip, key), trouble in self._last.troubles.items():
             if trouble < Trouble.ACCUSED or vip is None or vip.protocol is not Protocol.TCP:
@@ -414,7 +434,7 @@ class BackendStates:
             host = self.table.backend(vip, key).agent or key.address
             if host not in self._known.hosts and host not in self.table.own_addresses:
                 found.add(key)
-        return found
+        return frozenset(found)
 
     def backends_at(self, endpoint: BackendKey) -> list[tuple[VIP, Backend]]:
         """The backends that this host's kernel reaches at an endpoint, each with its VIP."""

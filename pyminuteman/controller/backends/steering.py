@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from pyminuteman._util.pieces import Pieces
+from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.controller.backends.admission import Admission
 from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs, default_target, with_container
 from pyminuteman.controller.backends.hosts import HostNews
@@ -264,8 +264,12 @@ class Steering:
 
     def decide(self, results: Results, now: float, cluster: ClusterNews = ClusterNews()) -> None:
         """Give the table the trouble of each backend. ``results`` are those of :meth:`checks`, timed like ``now``."""
+        at_once(self.deciding(results, now, cluster))
+
+    def deciding(self, results: Results, now: float, cluster: ClusterNews = ClusterNews()) -> Pieces[None]:
+        """:meth:`decide` in pieces, because thousands of backends may be in trouble."""
         defaults = self.of_backends(results)
-        self.verdicts.decide(self.of_vips(results), cluster.nodes, now)
+        yield from self.verdicts.deciding(self.of_vips(results), cluster.nodes, now)
         known = Knowledge(
             hosts=cluster.hosts,
             checks=defaults,
@@ -277,7 +281,7 @@ class Steering:
             of_vips=self.verdicts.current,
             unadmitted=self._admission.decide(*self._undecided(defaults)),
         )
-        adjustments = self.states.decide(known, now)
+        adjustments = yield from self.states.deciding(known, now)
         unreachable = self.states.hosts.reach
         self._removed_at_start = {key: host for key, host in self._removed_at_start.items() if host in unreachable}
         self._table.adjust(replace(adjustments, silent=dict.fromkeys(self._removed_at_start, Reach.DOWN)))

@@ -32,6 +32,7 @@ from itertools import chain, islice
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman._util.strings import parse_digits
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
@@ -125,6 +126,9 @@ class Verdicts:
         self._table, self._store = table, store
         self._me = None if store is None else store.me
         self._nodes = Nodes()
+        self._copies: dict[str, bytes] = {}
+        self._faults: list[Fault] = []
+        """Both are of the decision that is being made."""
         self._claimants = table.claimants
         self._published: dict[str, tuple[str, BackendKey | None, _Said]] = {}
         """By key: the part before the backend, the backend, and the values."""
@@ -167,20 +171,26 @@ class Verdicts:
 
     def decide(self, own: Mapping[Pair, Health], nodes: Nodes, now: float) -> None:
         """Update the attributes. ``own`` has the results of this node's checks that belong to one VIP."""
-        self._nodes, self.faults, self.copies = nodes, [], {}
-        self._claimants = cache(self._table.claimants)  # a backend may serve thousands of VIPs
-        of_vips, of_defaults = self._accepted()
-        self._decide_own_checks(of_vips, own)
-        self._decide_default_checks(of_defaults, now)
+        at_once(self.deciding(own, nodes, now))
 
-    def _accepted(self) -> tuple[dict[Pair, _Said], dict[Pair, _Said]]:
+    def deciding(self, own: Mapping[Pair, Health], nodes: Nodes, now: float) -> Pieces[None]:
+        """:meth:`decide` in pieces. Others read the attributes during a pause, so each is replaced only when it is whole."""
+        self._nodes, self._faults, self._copies = nodes, [], {}
+        self._claimants = cache(self._table.claimants)  # a backend may serve thousands of VIPs
+        of_vips, of_defaults = yield from self._accepted()
+        yield from self._decide_own_checks(of_vips, own)
+        yield from self._decide_default_checks(of_defaults, now)
+        self.faults, self.copies = self._faults, self._copies
+
+    def _accepted(self) -> Pieces[tuple[dict[Pair, _Said], dict[Pair, _Said]]]:
         """The results that count: of the VIPs' own checks, and the failures of default checks."""
         of_vips: dict[Pair, _Said] = {}
         of_defaults: dict[Pair, _Said] = {}
         speakers = cache(self._speakers)
-        for key, (prefix, backend, said) in self._published.items():
+        for key, (prefix, backend, said) in self._published.copy().items():  # it may be updated during a pause
+            yield
             if backend is None:
-                self.faults += ((node, key, "it names no backend") for node in said if prefix == UNHEALTHY)
+                self._faults += ((node, key, "it names no backend") for node in said if prefix == UNHEALTHY)
             elif prefix.startswith(OF_VIP) and not prefix.endswith(_COPY):
                 for vip in self._table.vips_with(backend):
                     if prefix != _prefix_of(vip):
@@ -220,10 +230,10 @@ class Verdicts:
         addresses, hosts = self._nodes.addresses.get(node, ()), self._table.placed(backend)
         vips = [vip for vip, host in hosts.items() if host in addresses or backend.address in addresses]
         if hosts and not vips:
-            self.faults.append((node, key, "it is not on a host of that node"))
+            self._faults.append((node, key, "it is not on a host of that node"))
         return vips
 
-    def _decide_own_checks(self, published: Mapping[Pair, _Said], own: Mapping[Pair, Health]) -> None:
+    def _decide_own_checks(self, published: Mapping[Pair, _Said], own: Mapping[Pair, Health]) -> Pieces[None]:
         table, live = self._table, self._nodes.live
         kinds: dict[Pair, str] = {}
         for key in table.checked:
@@ -231,18 +241,21 @@ class Verdicts:
                 if claim.check_kind is not None:
                     kinds.update(((key, backend.key), claim.check_kind) for backend in claim.vip.backends)
         repeated = {vip for vip, nodes in self._nodes.copiers.items() if self._me in nodes and self._is_orphaned(vip)}
-        before, self.current, self.awaited = self.current, {}, set()
+        current: dict[Pair, VIPVerdict] = {}
+        awaited: set[Pair] = set()
         for pair in {*kinds, *published, *(pair for pair in own if pair[0] in table.vips_with(pair[1]))}:
-            last = before.get(pair, _NOTHING)
+            yield
+            last = self.current.get(pair, _NOTHING)
             found = _of_health(own.get(pair)) or self._weigh(published.get(pair, {}), last, live)
             if found is None:
                 found = last if kinds.get(pair) else _NOTHING  # the claims say whether the check has ended
-            self.current[pair] = found
+            current[pair] = found
             if found.verdict is Verdict.UNKNOWN:
                 if pair in own or kinds.get(pair):
-                    self.awaited.add(pair)
+                    awaited.add(pair)
             elif pair[0] in repeated:
-                self.copies[_key_of(pair)] = _encode(found.reason)
+                self._copies[_key_of(pair)] = _encode(found.reason)
+        self.current, self.awaited = current, awaited
         self.delegated = frozenset(pair for pair, said in published.items() if self._is_checked_by_host(pair, said))
 
     def _is_checked_by_host(self, pair: Pair, nodes: Iterable[NodeId]) -> bool:
@@ -251,11 +264,13 @@ class Verdicts:
             return False  # two nodes on one host would leave it to each other
         return any(host in self._nodes.live.get(node, ()) for node in nodes)
 
-    def _decide_default_checks(self, published: Mapping[Pair, _Said], now: float) -> None:
+    def _decide_default_checks(self, published: Mapping[Pair, _Said], now: float) -> Pieces[None]:
         live = {*self._nodes.live, self._me}  # this node's own results arrive through the store too
-        before, self.failures = self.failures, {}
+        before = self.failures
+        failures: dict[Pair, VIPVerdict] = {}
         kept_until, self._kept_until = self._kept_until, {}
         for pair in dict.fromkeys(chain(published, before)):
+            yield
             if pair[0] not in self._table.vips_with(pair[1]):
                 continue
             last = before.get(pair, _NOTHING)
@@ -265,7 +280,7 @@ class Verdicts:
             if not self._has_checker(*pair):
                 self._kept_until[pair] = inf
                 if self._me in self._nodes.copiers.get(pair[0], ()):
-                    self.copies[_key_of(pair, _COPY)] = _encode((found or last).reason)
+                    self._copies[_key_of(pair, _COPY)] = _encode((found or last).reason)
             elif found is None:
                 until = min(kept_until.get(pair, now), now + HANDOVER_SECONDS)
                 if until <= now:
@@ -273,7 +288,8 @@ class Verdicts:
                 self._kept_until[pair] = until
             elif (found.node or self._me) not in live:
                 self._kept_until[pair] = inf
-            self.failures[pair] = found or last
+            failures[pair] = found or last
+        self.failures = failures
         self.again_at = min(self._kept_until.values(), default=inf)
 
     def _with_passes(self, pair: Pair, failures: _Said, live: Container[NodeId | None]) -> _Said:
