@@ -41,7 +41,7 @@ setup(
     long_description=description(Path("README.md").read_text(encoding="utf-8")),
     long_description_content_type="text/markdown",
     project_urls=project_links(),
-    cffi_modules=[f"csrc/modules.py:{package}" for package in ("ipvs", "membership")],
+    cffi_modules=[f"csrc/modules.py:{package}" for package in ("ipvs", "membership", "health")],
     data_files=[(directory, [path]) for path, directory in shipped.items()],
     cmdclass={"build_py": BuildPy},
     options={"bdist_wheel": {"py_limited_api": "cp311"}},

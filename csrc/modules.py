@@ -67,3 +67,4 @@ membership = module(
     "detector gossip message priority pulse replay ring",
     [*library_flags("libcrypto", "/usr/include/openssl/evp.h", "-lcrypto"), "-lpthread", "-lm"],
 )
+health = module("health", "pmm_checks", "agenda checks connect", ["-lpthread", "-lm"])

@@ -110,7 +110,7 @@ fi
 stamp=$({ cat pyproject.toml setup.py csrc/*.py csrc/*.[ch]; grep ^__version__ pyminuteman/__init__.py; } | cksum | tr ' ' '-')
 # `dev` includes all other extras except these two.
 [ "$extra" = bench ] || [ "$extra" = mutants ] || [ "$(cat "$venv/installed-dev" 2>/dev/null)" != "$stamp" ] || extra=dev
-if [ "$(cat "$venv/installed-$extra" 2>/dev/null)" = "$stamp" ] && ls pyminuteman/ipvs/_native*.so pyminuteman/membership/_native*.so >/dev/null 2>&1; then
+if [ "$(cat "$venv/installed-$extra" 2>/dev/null)" = "$stamp" ] && ls pyminuteman/ipvs/_native*.so pyminuteman/membership/_native*.so pyminuteman/health/_native*.so >/dev/null 2>&1; then
     say "pyminuteman[$extra] is built and installed"
 else
     say "building and installing pyminuteman[$extra], which takes up to a minute"

@@ -317,7 +317,7 @@ class NodeRunner:
             self._checked = checks
             self.wake()  # the verdicts of checks that end no longer count
         self.monitor.watch(checks)
-        return self._steering.entries(self.monitor.known())
+        return self._steering.entries(self.monitor.as_last_heard())
 
     async def _watch_health(self) -> None:
         with self.monitor.changes() as changes:
@@ -424,7 +424,7 @@ class NodeRunner:
 
     async def _refresh(self, since: float | None) -> None:
         controller, before = self.controller, self._builder.state
-        state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
+        state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.as_last_heard(), trio.current_time()))
         self.prober.wake()
         to_publish = (
             self._steering.outline(),

@@ -423,8 +423,12 @@ def refuse_itself(sock: socket.SocketType | trio.socket.SocketType) -> None:
     open then succeeds although nothing listens (RFC 9293, 3.5).
     """
     if sock.getsockname() == sock.getpeername():
-        host, port = sock.getsockname()[:2]
-        raise CheckFailed(f"{format_endpoint(host, port)}: nothing listens there (the check was connected to itself)")
+        raise _connected_to_itself(*sock.getsockname()[:2])
+
+
+def _connected_to_itself(address: str, port: int) -> CheckFailed:
+    """The failure that :func:`refuse_itself` raises."""
+    return CheckFailed(f"{format_endpoint(address, port)}: nothing listens there (the check was connected to itself)")
 
 
 def _without_port(host: str) -> str:

@@ -16,6 +16,11 @@ _LASTING_SECONDS: Final = 5.0
 _STARVED_SECONDS: Final = 10.0
 
 
+def delay_max(interval_seconds: float) -> float:
+    """How many seconds after its time a check may start without being late."""
+    return max(_DELAY_MIN_SECONDS, interval_seconds * _DELAY_FRACTION)
+
+
 class Lateness(Generic[T]):
     """The checks that run late. Times are seconds of a monotonic clock."""
 
@@ -25,7 +30,7 @@ class Lateness(Generic[T]):
         self._late: set[T] = set()
 
     def note_start(self, check: T, delay_seconds: float, interval_seconds: float, now: float) -> None:
-        if delay_seconds <= _DELAY_MIN_SECONDS or delay_seconds <= interval_seconds * _DELAY_FRACTION:
+        if delay_seconds <= delay_max(interval_seconds):
             if self._streaks:
                 self.forget(check)
             return
@@ -33,6 +38,10 @@ class Lateness(Generic[T]):
         self._streaks[check] = starts + 1, since
         if starts + 1 >= _STARTS and now - since >= _LASTING_SECONDS:
             self._late.add(check)
+
+    def is_behind(self, check: T) -> bool:
+        """Whether its last start was late."""
+        return check in self._streaks
 
     def forget(self, check: T) -> None:
         self._streaks.pop(check, None)

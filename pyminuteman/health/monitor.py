@@ -1,7 +1,7 @@
 """Runs many health checks at once, and keeps the state of each backend.
 
-1. Each backend has one check at a time, with a deadline. One task starts all checks that are due, in batches, as far as
-   :mod:`pyminuteman.health.turns` allows.
+1. Each backend has one check at a time, with a deadline. A thread in C makes the checks that only connect, and reports only
+   the results that may change something. One task starts all other checks, as far as :mod:`pyminuteman.health.turns` allows.
 2. A check is *void* if this process was stalled, or a fault of this host explains its failure. It is counted and repeated.
 3. The monitor never waits for a subscriber, and queues only the latest state of each backend.
 """
@@ -9,10 +9,11 @@
 from __future__ import annotations
 
 import resource
-from collections.abc import AsyncIterator, Callable, Hashable, Mapping
+from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from math import floor, inf
+from math import inf
+from operator import itemgetter
 from random import Random
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
@@ -23,23 +24,21 @@ from pyminuteman._util.nurseries import open_background
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.checks import Check
+from pyminuteman.health.connections import Connections, News, Routine, plain_connection
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, InvalidCheckError
-from pyminuteman.health.lateness import Lateness
+from pyminuteman.health.lateness import Lateness, delay_max
 from pyminuteman.health.owners import owner_of
 from pyminuteman.health.results import Result
 from pyminuteman.health.runner import BATCH, Runner
 from pyminuteman.health.silent_ports import SilentPort, SilentPorts
 from pyminuteman.health.timetable import Timetable
-from pyminuteman.health.turns import Need, Turns, descriptor_budget
+from pyminuteman.health.turns import Need, Turns, descriptor_budget, share
 
 K = TypeVar("K", bound=Hashable)
 
 _CONCURRENCY_MAX: Final = 10_000
-_TICK_SECONDS: Final = 0.05
-"""Checks that only connect start at multiples of this, since waking up costs more than such a check does."""
-_SHORT_TICK_SECONDS: Final = 0.005
-_SHORT_PAUSE_SECONDS: Final = 0.4
-"""Below this, the longer tick would shorten the pause between two checks too much."""
+_NEWS_MAX: Final = 128
+"""Results of the thread to handle in one turn of the loop. That takes a few milliseconds; rescues share the loop."""
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
 
 
@@ -89,12 +88,13 @@ class _TargetState(Generic[K]):
         self.health = before or Health(self.hysteresis.healthy, confirmed=False, since=now)
         self.hysteresis.healthy, self.hysteresis.confirmed = self.health.healthy, self.health.confirmed
 
+    @property
+    def descriptors_in_python(self) -> int:
+        return 0 if self.first_owner.need is Need.DESCRIPTOR else self.first_owner.descriptors
+
     def plan(self, now: float, *, is_void: bool = False) -> None:
-        """Set ``due``. It is rounded down, so that a failure is never noticed later than the policy says."""
+        """Set ``due``."""
         due = self.hysteresis.due
-        if self.first_owner.need is Need.DESCRIPTOR:
-            tick = _SHORT_TICK_SECONDS if due - now < _SHORT_PAUSE_SECONDS else _TICK_SECONDS
-            due = floor(due / tick) * tick
         insists = self.silent_port is not None and self.silent_port.refusals.insists
         if insists and not is_void:  # a void check may end at once, again and again
             due = now  # the host's next error may come during a pause
@@ -176,11 +176,17 @@ class Monitor(Generic[K]):
     def __init__(self, nursery: trio.Nursery, dice: Random, concurrency: int) -> None:
         self.substitute: Callable[[Check], Check] = lambda check: check
         """Gives what is run in place of a check. It is internal: a node whose kernel is a double sets it."""
+        self.substitutes: Callable[[], bool] = lambda: False
+        """Internal too: whether ``substitute`` must be asked before each run, so that the thread cannot make the checks."""
         self._nursery = nursery
         self._rng = dice
         self._timetable: Timetable[_TargetState[K]] = Timetable()
         open_files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self._turns: Turns[_TargetState[K]] = Turns(concurrency, descriptor_budget(open_files_max))
+        self._budget = descriptor_budget(open_files_max)
+        self._wanted_by_tasks = 0
+        """The descriptors that the checks outside of the thread would hold if they all ran at once."""
+        self._turns: Turns[_TargetState[K]] = Turns(concurrency, self._budget)
+        self._connections: Connections[_TargetState[K]] = Connections(self._budget, in_thread=True, seed=dice.getrandbits(32))
         self._runner: Runner[_TargetState[K]] = Runner(self._end)
         self._lateness: Lateness[_TargetState[K]] = Lateness()
         self._silent_ports = SilentPorts()
@@ -194,6 +200,7 @@ class Monitor(Generic[K]):
         self._readers: set[Changes[K]] = set()
         self._counts = dict.fromkeys(_COUNTERS, 0)
         nursery.start_soon(self._keep_checking)
+        nursery.start_soon(self._hear_news)
 
     def watch(self, targets: Mapping[K, Target]) -> None:
         """Replace the set of targets.
@@ -214,15 +221,31 @@ class Monitor(Generic[K]):
                 self._add(_TargetState(key, target, self._rng, now, None), now)
             elif old is not target and old != target:
                 self._add(_TargetState(key, target, self._rng, now, self._remove(key)), now)
-        self._runner.wake(self._due())
+        self._share_descriptors()
+        self._hand_over()
 
     def health(self, key: K) -> Health | None:
         """A backend's health; None if it is not checked."""
+        if key in self._watched:
+            self._note_repeats(self._watched[key])
         return self._known.get(key)
 
     def known(self) -> dict[K, Health]:
         """The current health of all checked backends."""
+        self._note_repeats()
         return self._known.copy()
+
+    def as_last_heard(self) -> dict[K, Health]:
+        """Internal. Far cheaper than :meth:`known`, but ``checked_at`` may be old, and ``took_seconds`` is approximate."""
+        return self._known.copy()
+
+    def start_substituting(self) -> None:
+        """Internal. Take the checks back from the thread, because ``substitutes`` has become true."""
+        for watched in list(self._connections):
+            self._connections.cancel(watched)
+            watched.due = self._clock.current_time()
+            self._schedule(watched)
+        self._hand_over()
 
     def effective_weight(self, key: K, weight: int) -> int:
         """The weight as configured, and 0 when the backend is unhealthy. One that is not checked keeps its weight."""
@@ -235,14 +258,23 @@ class Monitor(Generic[K]):
 
     def metrics(self) -> dict[str, float]:
         """Gauges, and counters since the start (``_total``)."""
+        in_c = self._connections.counts()
+        counts = dict(self._counts)
+        counts["checks"] += in_c.passed + in_c.silent + in_c.failed_otherwise
+        counts["passed"] += in_c.passed
+        counts["failed"] += in_c.silent + in_c.failed_otherwise
+        counts["timed_out"] += in_c.silent
+        waiting: Iterable[tuple[_TargetState[K], float]] = self._turns.waiting.items()
+        if in_c.waiting:
+            waiting = sorted([*waiting, *self._connections.waiting()], key=itemgetter(1))
         return {
             "targets": len(self._watched),
             "healthy": self._healthy,
             "unconfirmed": self._unconfirmed,
-            "running": len(self._turns.running),
-            "waiting": len(self._turns.waiting),
-            "late": self._lateness.count(self._turns.waiting.items(), self._clock.current_time()),
-            **{f"{name}_total": count for name, count in self._counts.items()},
+            "running": len(self._turns.running) + in_c.running,
+            "waiting": len(self._turns.waiting) + in_c.waiting,
+            "late": self._lateness.count(waiting, self._clock.current_time()),
+            **{f"{name}_total": count for name, count in counts.items()},
         }
 
     def _add(self, watched: _TargetState[K], now: float) -> None:
@@ -250,8 +282,9 @@ class Monitor(Generic[K]):
         self._watched[watched.key] = watched
         self._known[watched.key] = watched.health
         self._tally(watched.health, 1)
+        self._wanted_by_tasks += watched.descriptors_in_python
         watched.plan(now)
-        self._timetable.add(watched, watched.due)
+        self._schedule(watched)
 
     def _remove(self, key: K) -> Health:
         watched = self._watched.pop(key)
@@ -259,6 +292,8 @@ class Monitor(Generic[K]):
         self._turns.withdraw(watched, watched.owner)
         self._turns.release(watched)
         self._runner.cancel(watched)
+        self._connections.cancel(watched)
+        self._wanted_by_tasks -= watched.descriptors_in_python
         self._lateness.forget(watched)
         self._tally(watched.health, -1)
         return self._known.pop(key)
@@ -271,6 +306,55 @@ class Monitor(Generic[K]):
         if self._turns.waiting:
             return min(self._timetable.due, self._turns.due)
         return self._timetable.due
+
+    def _share_descriptors(self) -> None:
+        self._connections.descriptors = share(self._budget, self._wanted_by_tasks)
+        self._turns.resize(share(self._budget, len(self._connections)))
+
+    def _schedule(self, watched: _TargetState[K], news: News | None = None) -> None:
+        """Have the next check made. If the last one is ``news`` from the thread, the thread may go on by itself."""
+        policy = watched.target.policy
+        check = None if self.substitutes() else plain_connection(watched.target.check)
+        routine = None
+        if news is not None and self._is_calm(watched):
+            routine = Routine(news, policy.interval_seconds, policy.jitter, delay_max(policy.interval_seconds))
+        if check is not None:
+            was_silent = watched.owner.need is Need.SPARE_DESCRIPTOR
+            with suppress(OSError):  # there is no thread yet. The runner makes this check, or tells why it cannot.
+                self._connections.order(
+                    watched, check, policy.timeout_seconds, due=watched.due, was_silent=was_silent, routine=routine
+                )
+                return
+        self._timetable.add(watched, watched.due)
+
+    def _is_calm(self, watched: _TargetState[K]) -> bool:
+        """Whether the last result would change nothing if it came again, on time."""
+        return watched.hysteresis.is_settled and not self._lateness.is_behind(watched)
+
+    def _note_repeats(self, only: _TargetState[K] | None = None) -> None:
+        for watched, at, took_seconds in self._connections.repeats(only):
+            old = watched.health
+            watched.health = self._known[watched.key] = Health(
+                old.healthy, old.confirmed, old.since, old.reason, at, took_seconds, old.failure, old.has_passed
+            )
+
+    async def _hear_news(self) -> NoReturn:
+        try:
+            while True:
+                await self._connections.wait()
+                for watched, news in self._connections.take(_NEWS_MAX):
+                    watched.started_at = news.ended_at - news.last.took_seconds
+                    watched.due = watched.started_at - news.delay_seconds
+                    self._record(watched, news.last, news.ended_at)
+                    self._schedule(watched, news)
+                self._hand_over()
+        finally:
+            self._connections.close()
+
+    def _hand_over(self) -> None:
+        """Let the thread and the task follow what has been scheduled."""
+        self._connections.flush()
+        self._runner.wake(self._due())
 
     async def _keep_checking(self) -> NoReturn:
         try:
@@ -289,39 +373,28 @@ class Monitor(Generic[K]):
             watched = self._turns.take(now)
             if watched is None:
                 return
-            if (last := self._start(watched, now)) is not None:
-                self._record(watched, last, now)
+            self._start(watched, now)
 
     def _start_due(self) -> None:
-        # System calls push our code out of the processor's caches, so the bookkeeping before and after has loops of its own.
         now = self._clock.current_time()
-        ended = []
         for watched in self._timetable.take(now, BATCH):
-            if not self._turns.admit(watched, watched.owner, now):
-                continue
-            if (last := self._start(watched, now)) is not None:
-                ended.append((watched, last))
-        now = self._clock.current_time()
-        for watched, last in ended:
-            self._record(watched, last, now)
+            if self._turns.admit(watched, watched.owner, now):
+                self._start(watched, now)
 
-    def _start(self, watched: _TargetState[K], now: float) -> Attempt | None:
-        """Start a check, and return its outcome if it has ended at once."""
+    def _start(self, watched: _TargetState[K], now: float) -> None:
         watched.started_at = now
         target = watched.target
         check = self.substitute(target.check)
         if check is target.check:
             check = watched.silent_port or check
-        last = self._runner.start(self._nursery, watched, check, target.policy.timeout_seconds)
-        if last is None:
-            self._turns.hold(watched, watched.owner, now)
-        self._runner.collect()
-        return last
+        self._turns.hold(watched, watched.owner, now)
+        self._runner.start(self._nursery, watched, check, target.policy.timeout_seconds)
 
     def _end(self, watched: _TargetState[K], last: Attempt) -> None:
         self._turns.release(watched)
         self._record(watched, last, self._clock.current_time())
-        self._runner.wake(self._due())
+        self._schedule(watched)
+        self._hand_over()
 
     def _record(self, watched: _TargetState[K], last: Attempt, now: float) -> None:
         state, passed = watched.hysteresis, last.result is Result.PASSED
@@ -343,7 +416,6 @@ class Monitor(Generic[K]):
         elif state.record(passed, now, is_silent=is_silent):
             counts["became_healthy" if passed else "became_unhealthy"] += 1
         watched.plan(now, is_void=last.result is None)
-        self._timetable.add(watched, watched.due)
         before = watched.health
         is_news = watched.note(now, last)
         self._known[watched.key] = watched.health
@@ -358,6 +430,7 @@ class Monitor(Generic[K]):
 async def open_monitor(*, concurrency: int = 64, dice: Random | None = None) -> AsyncIterator[Monitor[Any]]:
     """Open a monitor without targets. Leaving the context cancels all checks.
 
+    Checks that only connect run in a thread, so they follow real time even under a test's clock.
     For type checkers, declare the key type first: ``monitor: Monitor[str]``.
 
     Args:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyminuteman.health.checks import Check, CommandCheck
-from pyminuteman.health.connector import plain_connection
+from pyminuteman.health.connections import plain_connection
 from pyminuteman.health.turns import Need, Owner
 from pyminuteman.health.wrapped import unwrapped
 

@@ -1,5 +1,7 @@
 """Decides which of the checks that are due may start, so that nobody's hanging checks delay another's. Pure.
 
+``csrc/pmm_agenda.c`` follows the same rules for the checks that only connect.
+
 1. There are ``concurrency`` places. A check gives up its place when it ends, or after :data:`PLACE_SECONDS`.
 2. A check that only connects needs no place, and neither does one whose last run timed out. Both do little but wait.
 3. A check holds descriptors until it ends. Those whose last run timed out get at most half of them.
@@ -34,6 +36,14 @@ def descriptor_budget(open_files_max: int) -> int:
     return min(_DESCRIPTORS_MAX, max(half, open_files_max // 4))
 
 
+def share(budget: int, wanted_by_others: int) -> int:
+    """The descriptors for the checks in C, or for those in Python. Each side gets half, and what the other one cannot use.
+
+    The others count twice, because a check that hangs may use only half of its side's share.
+    """
+    return max(budget // 2, budget - 2 * wanted_by_others)
+
+
 class Need(IntEnum):
     """What a check needs in order to start."""
 
@@ -64,7 +74,7 @@ class Turns(Generic[T]):
         self.waiting: dict[T, float] = {}
         """Since when each one waits."""
         self._concurrency = concurrency
-        self._free = descriptors
+        self._descriptors = self._free = descriptors
         self._spare = descriptors // 2
         self._places: OrderedDict[T, float] = OrderedDict()
         """When each is given up."""
@@ -78,6 +88,12 @@ class Turns(Generic[T]):
         """When :meth:`take` may find a check even if none ends."""
         times = (self._room_at(next(iter(owners))) for owners in self._rounds.values() if owners)
         return min(times, default=inf)
+
+    def resize(self, descriptors: int) -> None:
+        """Change how many descriptors there are. The checks that run keep theirs."""
+        self._free += descriptors - self._descriptors
+        self._spare += descriptors // 2 - self._descriptors // 2
+        self._descriptors = descriptors
 
     def admit(self, check: T, owner: Owner, now: float) -> bool:
         """Return True if the check may start at once. Otherwise it waits for :meth:`take`."""

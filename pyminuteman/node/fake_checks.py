@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
+from typing import Final
 
 import trio
 
@@ -14,6 +16,8 @@ from pyminuteman.health.checks import Check, CheckFailed
 from pyminuteman.health.targets import Forbidden
 from pyminuteman.ipvs import TableBackend
 from pyminuteman.vips.model import BackendKey
+
+_POLL_SECONDS: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +41,19 @@ class FakeChecks:
     def probe(self, probe: Probe) -> Check:
         """What to run for a probe."""
         return self._answer(check_of(probe), told=self._told.get((probe.endpoint.address, probe.endpoint.port)))
+
+    def attach(self, runner: NodeRunner) -> None:
+        runner.monitor.substitute = partial(self.check, runner)
+        runner.monitor.substitutes = self._answers_any
+
+    async def follow(self, runner: NodeRunner) -> None:
+        """Stop the real checks from repeating by themselves once the test has decided on a backend."""
+        while not self._answers_any():  # noqa: ASYNC110 - the test may be in another thread
+            await trio.sleep(_POLL_SECONDS)
+        runner.monitor.start_substituting()
+
+    def _answers_any(self) -> bool:
+        return not self._is_real or bool(self._told)
 
     def check(self, runner: NodeRunner, check: Check) -> Check:
         """What to run in place of a health check."""

@@ -197,8 +197,6 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
             own_addresses=partial(make.own_addresses, config, membership),
         )
     )
-    if fake is not None:
-        runner.monitor.substitute = partial(fake.check, runner)
     configurator = Configurator(config, runner, builder.set_policy, request.readers)
     watch = ConnectionWatch(reader, round_trips=runner.round_trips)
     notices = Notices(membership, configurator, journal)
@@ -222,7 +220,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     pushes = SavedPushes(config.node.state_directory, runner, commands, unsaved.save)
     status.reporters += [unsaved.problems, pushes.problems]
     parts = Parts(runner, status, commands, configurator, Waits(runner, status, commands), pushes)
-    nursery = await _start_loop(parts, stack, leaves, is_program=request.is_program)
+    nursery = await _start_loop(parts, stack, leaves, fake, is_program=request.is_program)
     for part in (notices, common, watch, unsaved):
         nursery.start_soon(part.run)
     nursery.start_soon(watch.follow, events)
@@ -240,12 +238,17 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     return opened[0]
 
 
-async def _start_loop(parts: Parts, stack: AsyncExitStack, leaves: Callable[[], bool], *, is_program: bool) -> trio.Nursery:
+async def _start_loop(
+    parts: Parts, stack: AsyncExitStack, leaves: Callable[[], bool], fake: FakeChecks | None, *, is_program: bool
+) -> trio.Nursery:
     """Start the control loop with what feeds its sources, and return the nursery that it runs in."""
     if not is_program:  # a program sets its VIPs itself in every run
         await parts.pushes.restore()
         stack.push_async_callback(_empty_if_left, parts.pushes, leaves)
     nursery = await stack.enter_async_context(open_background())
+    if fake is not None:
+        fake.attach(parts.runner)
+        nursery.start_soon(fake.follow, parts.runner)
     nursery.start_soon(parts.configurator.share_sources)
     if is_program:
         nursery.start_soon(_begin_without_vips, parts.runner, parts.commands)

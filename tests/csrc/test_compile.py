@@ -30,7 +30,7 @@ def test_a_source_compiles_without_a_warning(tmp_path: Path, compiler: str, sour
     assert (done.returncode, done.stderr) == (0, "")
 
 
-@pytest.mark.parametrize("header", ["pmm_ipvs.h", "pmm_pulse.h"])
+@pytest.mark.parametrize("header", ["pmm_ipvs.h", "pmm_pulse.h", "pmm_checks.h"])
 def test_the_header_stands_alone(tmp_path: Path, header: str) -> None:
     """As C99 with pedantry, included twice: no kernel or libnl header is needed."""
     alone = tmp_path / "alone.c"

@@ -36,6 +36,7 @@ SUITES = [
     "tests/contracts/test_gossips.py",
     "tests/membership/test_pulse.py",
     "tests/membership/test_keyring.py",
+    "tests/health/test_connections.py",
 ]
 PULSE = ("detector", "gossip", "message", "priority", "pulse", "replay", "ring")
 
@@ -55,7 +56,7 @@ def sanitized(tmp_path_factory: pytest.TempPathFactory) -> Path:
     command = [sys.executable, "setup.py", "-q", "build_ext", "--build-lib", str(place), "--build-temp", str(place / "temp")]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-    assert len(list(place.rglob("_native*.so"))) == 2
+    assert len(list(place.rglob("_native*.so"))) == 3
     return place
 
 
@@ -73,7 +74,7 @@ def test_no_sanitizer_has_anything_to_report(sanitized: Path) -> None:
         "-m",
         "not kernel",
         "-k",
-        "puppet or packing or misbehaviour or boundary or detectors or gossips or pulse or native",
+        "puppet or packing or misbehaviour or boundary or detectors or gossips or pulse or native or test_connections",
         *SUITES,
     ]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
@@ -101,6 +102,17 @@ def test_the_threads_of_the_pulse_do_not_race(tmp_path: Path) -> None:
     heard, taken = map(int, done.stdout.split())
     assert heard > 1000
     assert taken > 100
+
+
+@pytest.mark.parametrize("sanitizers", ["thread", "address,undefined"])
+def test_the_checks_neither_race_nor_leak_while_their_list_changes(tmp_path: Path, sanitizers: str) -> None:
+    program = tmp_path / "checks"
+    sources = [ROOT / "tests/csrc/checks.c", *(ROOT / f"csrc/pmm_{part}.c" for part in ("agenda", "checks", "connect"))]
+    command = [tool("gcc"), "-std=c11", "-g", "-O1", f"-fsanitize={sanitizers}", f"-I{ROOT / 'csrc'}", *map(str, sources)]
+    subprocess.run([*command, "-lm", "-lpthread", "-o", str(program)], check=True)
+    done = subprocess.run([tool("setarch", "util-linux"), "-R", str(program)], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert min(map(int, done.stdout.split())) >= 3000
 
 
 @pytest.mark.parametrize("name", build.FUZZERS)

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import resource
 import socket
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from errno import ECONNREFUSED, EMFILE
 from itertools import pairwise
 from math import inf
 
@@ -22,7 +20,6 @@ from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target, open_monitor
 from pyminuteman.health.results import Result
-from pyminuteman.health.runner import Runner
 from pyminuteman.health.targets import _AtOtherPort
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
@@ -58,10 +55,6 @@ def silent_port():
     """Linux drops the SYNs for a port whose queue is full."""
     with socket.create_server(("127.0.0.1", 0), backlog=0) as server, socket.create_connection(server.getsockname()):
         yield server
-
-
-def descriptors() -> int:
-    return len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - only the number matters
 
 
 @pytest.mark.parametrize("seconds", [1, 3, 3600])
@@ -135,51 +128,6 @@ async def test_connections_need_no_task_and_end_as_a_single_check_does() -> None
             found = [(health.failure or Result.PASSED, health.reason) for health in monitor.known().values()]
     assert found == [(one.result, one.reason) for one in alone]
     assert tasks.spawned == 0
-
-
-@on_virtual_clock
-async def test_a_connection_that_ends_at_once_reports_the_time_that_it_took(monkeypatch) -> None:
-    def connect(*_) -> int:
-        trio.lowlevel.current_clock().jump(0.25)
-        return ECONNREFUSED
-
-    monkeypatch.setattr("pyminuteman.health.runner.connect", connect)
-    await trio.sleep(100)  # from a start at 0, the sum of two times would equal their difference
-    async with trio.open_nursery() as nursery:
-        ended = Runner(lambda *_: None).start(nursery, "web", TCPCheck("127.0.0.1", 1), 1)
-    assert ended.took_seconds == 0.25
-
-
-@pytest.mark.parametrize(("seconds", "reason"), [(1.1, "no answer within 1 s"), (3, "this process did not run for 2.0 s")])
-@pytest.mark.trio
-async def test_a_silent_connection_times_out_unless_this_process_stalled(seconds, reason, mock_clock) -> None:
-    with silent_port() as server:
-        before = descriptors()
-        async with open_monitor() as monitor:
-            monitor.watch({"web": Target(TCPCheck(*server.getsockname()))})
-            for step in (0.5, seconds):
-                mock_clock.jump(step)
-                await wait_all_tasks_blocked()
-            assert monitor.health("web").reason == reason
-            mock_clock.jump(1)
-            await wait_all_tasks_blocked()
-            assert monitor.metrics()["running"] == 1
-            monitor.watch({})
-            assert descriptors() == before + 1, "only the epoll is left"
-        assert descriptors() == before
-
-
-@pytest.mark.trio
-async def test_a_connection_without_a_descriptor_is_void(monkeypatch) -> None:
-    def refuse(*_):
-        raise OSError(EMFILE, os.strerror(EMFILE))
-
-    monkeypatch.setattr("pyminuteman.health.connector.Socket", refuse)
-    async with open_monitor() as monitor:
-        monitor.watch({"web": Target(TCPCheck("127.0.0.1", 1), AT_ONCE)})
-        await until_async(lambda: monitor.metrics()["void_total"])
-        assert monitor.health("web").healthy
-        assert monitor.health("web").reason == "the check could not be made: OSError: [Errno 24] Too many open files"
 
 
 @pytest.mark.trio

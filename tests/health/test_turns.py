@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import product
 from math import inf
 
 import pytest
 
 from pyminuteman.health.lateness import Lateness
 from pyminuteman.health.timetable import Timetable
-from pyminuteman.health.turns import PLACE_SECONDS, Need, Owner, Turns, descriptor_budget
+from pyminuteman.health.turns import PLACE_SECONDS, Need, Owner, Turns, descriptor_budget, share
 
 A, B = Owner("a", Need.PLACE), Owner("b", Need.PLACE)
 
@@ -25,6 +26,25 @@ def offer(turns: Turns[str], owner: Owner, count: int) -> int:
 @pytest.mark.parametrize(("limit", "budget"), [(256, 64), (1024, 256), (4096, 1792), (65536, 16384), (-1, 16384)])
 def test_checks_leave_descriptors_for_the_rest_of_the_process(limit, budget) -> None:
     assert descriptor_budget(limit) == budget
+
+
+@pytest.mark.parametrize(("one", "other"), list(product([0, 1, 63, 64, 65, 128, 255, 1000], repeat=2)))
+def test_both_sides_together_keep_to_the_limits(one, other) -> None:
+    shares = share(256, other), share(256, one)
+    assert min(one, shares[0]) + min(other, shares[1]) <= 256
+    assert min(one, shares[0] // 2) + min(other, shares[1] // 2) <= 128, "those that have timed out"
+    assert min(shares) >= 128
+    assert other or shares[0] == 256
+
+
+def test_fewer_descriptors_count_once_the_running_checks_have_ended() -> None:
+    turns = Turns[str](100, 10)
+    assert offer(turns, A, 6) == 5
+    turns.resize(4)
+    for number in range(4):
+        assert turns.take(0) is None
+        turns.release(f"a{number}")
+    assert turns.take(0) == "a5"
 
 
 def test_a_place_is_given_up_after_a_short_time_and_owners_take_turns() -> None:
@@ -90,6 +110,7 @@ def test_only_lasting_delays_are_late() -> None:
     for now, delay in ((0, 0), (30, 28), (32, 0), (35, 1), (38, 1), (41, 1), (43, 0.4)):
         lateness.note_start("web", delay, 2, now)
         counts.append(lateness.count([], now))
+        assert lateness.is_behind("web") == (delay > 0.5)
     assert counts == [0, 0, 0, 0, 0, 1, 0]
 
 

@@ -10,6 +10,7 @@ import trio
 
 from pyminuteman import VIP, Destination, HealthCheck, ServiceKey, VIPSettings, open_node
 from pyminuteman.node import NoSuchThing, NotBalanced, NotDrained, NotReady
+from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.testing.owned_namespaces import run_lines
 from tests.node.test_checks import nowhere  # noqa: F401 - a fixture
@@ -110,6 +111,17 @@ async def test_a_drain_waits_for_the_connections_of_other_hosts():
             await a.wait_drained(backend=FIRST)
         await a.drain(node="b")
         await a.wait_drained(node="b")
+
+
+async def test_what_a_test_says_of_a_backend_replaces_a_real_check_that_keeps_passing():
+    run_lines(["address add 10.0.0.5/32 dev lo", "address add 10.0.0.6/32 dev lo"])
+    kernel = FakeKernel(real_checks=True)
+    with socket.create_server(("", 8080)):
+        async with open_node(kernel=kernel, settings=QUICK) as node:
+            await node.set_vips(web(None, ONE, TWO))
+            await until_async(lambda: parts_of(node).runner.monitor.metrics()["passed_total"] > 20)
+            kernel.set_healthy(FIRST, False)
+            await until_async(lambda: rows(kernel) == {"198.18.0.1:80": {"10.0.0.5": 0, "10.0.0.6": 1}})
 
 
 @pytest.mark.parametrize(("real_checks", "named"), [(None, {}), (False, {"check": "tcp"})])

@@ -26,7 +26,7 @@ from tests.support.tools import needs, root, tool
 pytestmark = needs(root())
 
 PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
-LOADS = "import pyminuteman.ipvs._native, pyminuteman.membership._native"
+LOADS = "import pyminuteman.ipvs._native, pyminuteman.membership._native, pyminuteman.health._native"
 Shell = Callable[[str], str]
 
 

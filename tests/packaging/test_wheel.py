@@ -33,7 +33,7 @@ LOADED = """
 import importlib, pathlib, sys
 for name in sys.argv[1:]:
     importlib.import_module(name)
-for package in ("ipvs", "membership"):
+for package in ("ipvs", "membership", "health"):
     importlib.import_module(f"pyminuteman.{package}._native")
 maps = pathlib.Path("/proc/self/maps").read_text().split()
 print(*sorted({path.rpartition("/")[2].partition("-")[0] for path in maps if "/pyminuteman.libs/" in path}))

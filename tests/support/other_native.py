@@ -10,7 +10,7 @@ import os
 import sys
 from pathlib import Path
 
-for package in ("ipvs", "membership"):
+for package in ("ipvs", "membership", "health"):
     name = f"pyminuteman.{package}._native"
     assert name not in sys.modules, "loaded before this plugin"
     if place := os.environ.get("PMM_NATIVE_MODULES"):

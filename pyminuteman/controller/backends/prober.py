@@ -96,8 +96,8 @@ class Prober:
             try:
                 while True:
                     self._start_due(nursery)
-                    if await self._runner.wait(self._due()):
-                        self._miss_overdue()
+                    await self._runner.wait(self._due())
+                    self._miss_overdue()
             finally:
                 self._runner.close()
 
@@ -114,10 +114,7 @@ class Prober:
             run = _Run(taken[0])
             self._running += 1
             self._deadlines.add(run, run.deadline)
-            last = self._runner.start(nursery, run, self._make_check(run.probe), run.probe.listen_seconds)
-            if last is not None:
-                self._end(run, last)
-            self._runner.collect()
+            self._runner.start(nursery, run, self._make_check(run.probe), run.probe.listen_seconds)
 
     def _miss_overdue(self) -> None:
         now = trio.current_time()

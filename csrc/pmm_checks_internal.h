@@ -1,0 +1,97 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * What the parts of the checks share. pmm_checks.c has the loop, pmm_agenda.c decides which check comes next, and
+ * pmm_connect.c makes the system calls of one check. */
+#ifndef PMM_CHECKS_INTERNAL_H
+#define PMM_CHECKS_INTERNAL_H
+
+#define _GNU_SOURCE
+#include "pmm_checks.h"
+
+#include <stdbool.h>
+#include <stddef.h>
+
+/* A circular list. A link that is in no list points to itself, as the head of an empty list does. */
+struct pmm_link {
+	struct pmm_link *previous, *next;
+};
+
+static inline void pmm_link_init(struct pmm_link *link)
+{
+	link->previous = link->next = link;
+}
+
+static inline bool pmm_link_is_alone(const struct pmm_link *link)
+{
+	return link->next == link;
+}
+
+static inline void pmm_link_remove(struct pmm_link *link)
+{
+	link->previous->next = link->next;
+	link->next->previous = link->previous;
+	pmm_link_init(link);
+}
+
+static inline void pmm_link_append(struct pmm_link *list, struct pmm_link *link)
+{
+	*link = (struct pmm_link){ list->previous, list };
+	list->previous->next = link;
+	list->previous = link;
+}
+
+struct pmm_check {
+	struct pmm_link link; /* in the queue of its place, or in the news. It comes first, so a link is also its check. */
+	struct pmm_order order;
+	struct pmm_place *place;
+	struct pmm_result result;
+	struct pmm_progress progress;
+	double began;
+	uint32_t timer; /* its position in the heap, or 0 */
+	int socket;     /* -1 unless it runs */
+};
+
+/* -- the agenda: reads no clock and makes no system call ---------------------------------------------------------------- */
+
+struct pmm_timer {
+	double at;
+	struct pmm_check *check;
+};
+
+struct pmm_agenda {
+	struct pmm_timer *timers; /* a binary heap from position 1. The caller gives it room for all checks. */
+	uint32_t timer_count;
+	void *places;              /* a tree of tsearch(3) */
+	struct pmm_link rounds[2]; /* the queues that wait, by was_silent */
+	bool silent_is_next;
+	uint32_t descriptors, running, running_silent, waiting;
+};
+
+void pmm_agenda_init(struct pmm_agenda *agenda);
+/* Returns 0 or -ENOMEM. */
+int pmm_agenda_add(struct pmm_agenda *agenda, struct pmm_check *check);
+/* The check must not hold a descriptor. */
+void pmm_agenda_remove(struct pmm_agenda *agenda, struct pmm_check *check);
+void pmm_agenda_set_timer(struct pmm_agenda *agenda, struct pmm_check *check, double at);
+void pmm_agenda_stop_timer(struct pmm_agenda *agenda, struct pmm_check *check);
+/* Lets a check that is due wait for its turn. */
+void pmm_agenda_enqueue(struct pmm_agenda *agenda, struct pmm_check *check);
+/* The check that may start now, or NULL. It holds a descriptor until pmm_agenda_release. */
+struct pmm_check *pmm_agenda_take(struct pmm_agenda *agenda);
+void pmm_agenda_release(struct pmm_agenda *agenda, struct pmm_check *check);
+
+/* -- one connection ----------------------------------------------------------------------------------------------------- */
+
+/* The socket of a check that has ended, for the next one. */
+struct pmm_spare {
+	int socket;
+	bool is_ipv6;
+};
+
+/* These two return an outcome, or EALREADY while the answer is still to come. */
+int pmm_connect_begin(struct pmm_check *check, struct pmm_spare *spare);
+int pmm_connect_outcome(const struct pmm_check *check);
+void pmm_connect_end(struct pmm_check *check, struct pmm_spare *spare);
+/* Closes a descriptor unless it is -1, and sets it to -1. */
+void pmm_close(int *descriptor);
+
+#endif
