@@ -3,7 +3,6 @@
 1. Each backend has one check at a time, with a deadline. A thread in C makes the checks that only connect, and reports only
    the results that may change something. One task starts all other checks, as far as :mod:`pyminuteman.health.turns` allows.
 2. A check is *void* if this process was stalled, or a fault of this host explains its failure. It is counted and repeated.
-3. The monitor never waits for a subscriber, and queues only the latest state of each backend.
 """
 
 from __future__ import annotations
@@ -11,28 +10,28 @@ from __future__ import annotations
 import resource
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
-from math import inf
 from operator import itemgetter
 from random import Random
-from typing import Any, Final, Generic, NoReturn, Self, TypeVar
+from typing import Any, Final, Generic, NoReturn, TypeVar
 
 import trio
 
 from pyminuteman._util.event_loop import check_trio
 from pyminuteman._util.nurseries import open_background
-from pyminuteman._util.verdict import Verdict
 from pyminuteman.health.attempts import Attempt
+from pyminuteman.health.changes import Changes
 from pyminuteman.health.checks import Check
 from pyminuteman.health.connections import Connections, News, Routine, plain_connection
-from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, InvalidCheckError
+from pyminuteman.health.hysteresis import InvalidCheckError
 from pyminuteman.health.lateness import Lateness, delay_max
-from pyminuteman.health.owners import owner_of
 from pyminuteman.health.results import Result
 from pyminuteman.health.runner import BATCH, Runner
-from pyminuteman.health.silent_ports import SilentPort, SilentPorts
+from pyminuteman.health.silent_ports import SilentPorts
+from pyminuteman.health.target_state import Health, Target, TargetState
 from pyminuteman.health.timetable import Timetable
 from pyminuteman.health.turns import Need, Turns, descriptor_budget, share
+
+__all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
 K = TypeVar("K", bound=Hashable)
 
@@ -40,134 +39,6 @@ _CONCURRENCY_MAX: Final = 10_000
 _NEWS_MAX: Final = 128
 """Results of the thread to handle in one turn of the loop. That takes a few milliseconds; rescues share the loop."""
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
-
-
-@dataclass(frozen=True, slots=True)
-class Target:
-    """A backend's check and its policy."""
-
-    check: Check
-    policy: CheckPolicy = field(default_factory=CheckPolicy)
-
-
-@dataclass(frozen=True, slots=True)
-class Health:
-    """The health of a backend. Times are seconds of trio's clock."""
-
-    healthy: bool
-    confirmed: bool
-    """Whether checks have decided ``healthy``; until then it is the policy's ``starts_healthy``."""
-    since: float
-    """When ``healthy`` last changed."""
-    reason: str = ""
-    """Why the last check failed, or was void; empty when it passed."""
-    checked_at: float | None = None
-    """When the last check ended; None before the first."""
-    took_seconds: float = 0.0
-    failure: Result | None = None
-    """How the last check that failed did so; None if none has."""
-    has_passed: bool = False
-    """Whether any check has passed."""
-
-    @property
-    def verdict(self) -> Verdict:
-        """The verdict of the checks; unknown until confirmed."""
-        return Verdict.of(self.healthy if self.confirmed else None)
-
-
-class _TargetState(Generic[K]):
-    __slots__ = ("due", "first_owner", "health", "hysteresis", "key", "owner", "silent_port", "started_at", "target")
-
-    def __init__(self, key: K, target: Target, rng: Random, now: float, before: Health | None) -> None:
-        self.key = key
-        self.target = target
-        self.silent_port: SilentPort | None = None
-        self.hysteresis = Hysteresis(target.policy, rng, now)
-        self.owner = self.first_owner = owner_of(target.check, target.policy.timeout_seconds)
-        self.due = self.started_at = inf
-        self.health = before or Health(self.hysteresis.healthy, confirmed=False, since=now)
-        self.hysteresis.healthy, self.hysteresis.confirmed = self.health.healthy, self.health.confirmed
-
-    @property
-    def descriptors_in_python(self) -> int:
-        return 0 if self.first_owner.need is Need.DESCRIPTOR else self.first_owner.descriptors
-
-    def plan(self, now: float, *, is_void: bool = False) -> None:
-        """Set ``due``."""
-        due = self.hysteresis.due
-        insists = self.silent_port is not None and self.silent_port.refusals.insists
-        if insists and not is_void:  # a void check may end at once, again and again
-            due = now  # the host's next error may come during a pause
-        self.due = due
-
-    def note(self, now: float, last: Attempt) -> bool:
-        """Update ``health``; return whether the state changed or was confirmed."""
-        before, state = self.health, self.hysteresis
-        changed, passed = state.healthy != before.healthy, last.result is Result.PASSED
-        since = now if changed else before.since
-        failure = before.failure if passed else last.result or before.failure
-        self.health = Health(
-            state.healthy, state.confirmed, since, last.reason, now, last.took_seconds, failure, passed or before.has_passed
-        )
-        return changed or state.confirmed != before.confirmed
-
-
-class Changes(Generic[K]):
-    """A subscription to health changes: use :meth:`receive` or ``async for``. Close it, or use ``with``, to unsubscribe.
-
-    Attributes:
-        coalesced: States that a later one replaced because they were not read in time.
-    """
-
-    def __init__(self, readers: set[Changes[K]]) -> None:
-        self.coalesced = 0
-        self._pending: dict[K, Health] = {}
-        self._wake, self._woken = trio.open_memory_channel[None](1)
-        self._readers = readers
-        readers.add(self)
-
-    def put(self, key: K, health: Health) -> bool:
-        """Queue a state (called by the monitor). Return False if it replaced an unread one."""
-        fresh = self._pending.pop(key, None) is None
-        self.coalesced += not fresh
-        self._pending[key] = health
-        with suppress(trio.WouldBlock):  # then the reader is woken already
-            self._wake.send_nowait(None)
-        return fresh
-
-    async def receive(self) -> Mapping[K, Health]:
-        """Wait for a change, and return the states of all backends that changed since the last call.
-
-        Raises:
-            trio.ClosedResourceError: You closed it.
-        """
-        while True:
-            await self._woken.receive()
-            if self._pending:
-                pending, self._pending = self._pending, {}
-                return pending
-
-    def forget(self, key: K) -> None:
-        """Drop the unread state of a removed target (called by the monitor)."""
-        self._pending.pop(key, None)
-
-    def close(self) -> None:
-        """Unsubscribe. A second call does nothing."""
-        self._readers.discard(self)
-        self._wake.close()
-        self._woken.close()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> Mapping[K, Health]:
-        return await self.receive()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
 
 class Monitor(Generic[K]):
@@ -180,18 +51,18 @@ class Monitor(Generic[K]):
         """Internal too: whether ``substitute`` must be asked before each run, so that the thread cannot make the checks."""
         self._nursery = nursery
         self._rng = dice
-        self._timetable: Timetable[_TargetState[K]] = Timetable()
+        self._timetable: Timetable[TargetState[K]] = Timetable()
         open_files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._budget = descriptor_budget(open_files_max)
         self._wanted_by_tasks = 0
         """The descriptors that the checks outside of the thread would hold if they all ran at once."""
-        self._turns: Turns[_TargetState[K]] = Turns(concurrency, self._budget)
-        self._connections: Connections[_TargetState[K]] = Connections(self._budget, in_thread=True, seed=dice.getrandbits(32))
-        self._runner: Runner[_TargetState[K]] = Runner(self._end)
-        self._lateness: Lateness[_TargetState[K]] = Lateness()
+        self._turns: Turns[TargetState[K]] = Turns(concurrency, self._budget)
+        self._connections: Connections[TargetState[K]] = Connections(self._budget, in_thread=True, seed=dice.getrandbits(32))
+        self._runner: Runner[TargetState[K]] = Runner(self._end)
+        self._lateness: Lateness[TargetState[K]] = Lateness()
         self._silent_ports = SilentPorts()
         self._clock = trio.lowlevel.current_clock()
-        self._watched: dict[K, _TargetState[K]] = {}
+        self._watched: dict[K, TargetState[K]] = {}
         # These repeat what ``_watched`` holds, so that frequent questions need no loop over all backends.
         self._targets: dict[K, Target] = {}
         self._known: dict[K, Health] = {}
@@ -218,9 +89,9 @@ class Monitor(Generic[K]):
         for key, target in self._targets.items():
             old = previous.get(key)
             if old is None:
-                self._add(_TargetState(key, target, self._rng, now, None), now)
+                self._add(TargetState(key, target, self._rng, now, None), now)
             elif old is not target and old != target:
-                self._add(_TargetState(key, target, self._rng, now, self._remove(key)), now)
+                self._add(TargetState(key, target, self._rng, now, self._remove(key)), now)
         self._share_descriptors()
         self._hand_over()
 
@@ -264,7 +135,7 @@ class Monitor(Generic[K]):
         counts["passed"] += in_c.passed
         counts["failed"] += in_c.silent + in_c.failed_otherwise
         counts["timed_out"] += in_c.silent
-        waiting: Iterable[tuple[_TargetState[K], float]] = self._turns.waiting.items()
+        waiting: Iterable[tuple[TargetState[K], float]] = self._turns.waiting.items()
         if in_c.waiting:
             waiting = sorted([*waiting, *self._connections.waiting()], key=itemgetter(1))
         return {
@@ -277,7 +148,7 @@ class Monitor(Generic[K]):
             **{f"{name}_total": count for name, count in counts.items()},
         }
 
-    def _add(self, watched: _TargetState[K], now: float) -> None:
+    def _add(self, watched: TargetState[K], now: float) -> None:
         watched.silent_port = self._silent_ports.port_of(watched.target.check)
         self._watched[watched.key] = watched
         self._known[watched.key] = watched.health
@@ -311,7 +182,7 @@ class Monitor(Generic[K]):
         self._connections.descriptors = share(self._budget, self._wanted_by_tasks)
         self._turns.resize(share(self._budget, len(self._connections)))
 
-    def _schedule(self, watched: _TargetState[K], news: News | None = None) -> None:
+    def _schedule(self, watched: TargetState[K], news: News | None = None) -> None:
         """Have the next check made. If the last one is ``news`` from the thread, the thread may go on by itself."""
         policy = watched.target.policy
         check = None if self.substitutes() else plain_connection(watched.target.check)
@@ -327,11 +198,11 @@ class Monitor(Generic[K]):
                 return
         self._timetable.add(watched, watched.due)
 
-    def _is_calm(self, watched: _TargetState[K]) -> bool:
+    def _is_calm(self, watched: TargetState[K]) -> bool:
         """Whether the last result would change nothing if it came again, on time."""
         return watched.hysteresis.is_settled and not self._lateness.is_behind(watched)
 
-    def _note_repeats(self, only: _TargetState[K] | None = None) -> None:
+    def _note_repeats(self, only: TargetState[K] | None = None) -> None:
         for watched, at, took_seconds in self._connections.repeats(only):
             old = watched.health
             watched.health = self._known[watched.key] = Health(
@@ -381,7 +252,7 @@ class Monitor(Generic[K]):
             if self._turns.admit(watched, watched.owner, now):
                 self._start(watched, now)
 
-    def _start(self, watched: _TargetState[K], now: float) -> None:
+    def _start(self, watched: TargetState[K], now: float) -> None:
         watched.started_at = now
         target = watched.target
         check = self.substitute(target.check)
@@ -390,13 +261,13 @@ class Monitor(Generic[K]):
         self._turns.hold(watched, watched.owner, now)
         self._runner.start(self._nursery, watched, check, target.policy.timeout_seconds)
 
-    def _end(self, watched: _TargetState[K], last: Attempt) -> None:
+    def _end(self, watched: TargetState[K], last: Attempt) -> None:
         self._turns.release(watched)
         self._record(watched, last, self._clock.current_time())
         self._schedule(watched)
         self._hand_over()
 
-    def _record(self, watched: _TargetState[K], last: Attempt, now: float) -> None:
+    def _record(self, watched: TargetState[K], last: Attempt, now: float) -> None:
         state, passed = watched.hysteresis, last.result is Result.PASSED
         if state.confirmed:  # the first checks of many new backends all come at once
             self._lateness.note_start(
