@@ -130,5 +130,6 @@ def test_a_container_on_an_ipvlan_is_reached_at_its_own_address(engine: Dockerd)
 def test_a_restart_of_the_engine_loses_no_request_and_changes_no_vip(hosts: tuple[DaemonCluster, Dockerd]) -> None:
     """Docker publishes ports one by one: without us, the last of these would refuse connections for a second or more."""
     found = restart(*hosts, 4, "published")
-    assert (found["failed"], found["writes"], found["lists"]) == (0, 0, 1), found
+    logs = "\n".join(hosts[0].log(node)[-3000:] for node in range(2))
+    assert (found["failed"], found["writes"], found["lists"]) == (0, 0, 1), f"{found}\n{logs}"
     assert found["requests"] > 100
