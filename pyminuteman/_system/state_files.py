@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final
@@ -23,6 +23,17 @@ from pyminuteman._system.whole_file import write_whole
 _RUNTIME_DIRECTORIES: Final = ("/run/minuteman", "/run")
 _lock: Final = threading.Lock()
 """Keeps a spare file from being moved while it is read or replaced."""
+_listeners: Final[list[Callable[[], object]]] = []
+
+
+@contextmanager
+def on_spare_file(listener: Callable[[], object]) -> Iterator[None]:
+    """During the block, call ``listener`` whenever this process has written a spare file. The writer's thread calls it."""
+    _listeners.append(listener)
+    try:
+        yield
+    finally:
+        _listeners.remove(listener)
 
 
 def make_spare(directory: Path) -> None:
@@ -93,6 +104,8 @@ def write_state(path: Path, content: bytes, *, hand_over: Callable[[int, Path], 
                 write_whole(spare / path.name, content, hand_over=hand_over)
             except OSError:
                 raise error from None
+            for listener in _listeners.copy():  # another thread may change the list
+                listener()
             return error
         (spare / path.name).unlink(missing_ok=True)
         return None

@@ -18,6 +18,7 @@ from typing import Final, Self
 import trio
 
 from pyminuteman._util.strings import parse_digits, printable
+from pyminuteman._util.ticks import wait_for_tick
 
 _MAX_STATUS_LENGTH: Final = 500
 """Characters of a status; ``systemctl status`` shows it on one line."""
@@ -118,7 +119,10 @@ class Notifier:
         """Ping the watchdog at twice the required rate, and retry undelivered messages, until cancelled."""
         while self.has_manager:
             self._flush(["WATCHDOG=1"] if self.watchdog_seconds else [])
-            await trio.sleep(self.watchdog_seconds / 2 or _RETRY_SECONDS)
+            if self.watchdog_seconds:
+                await trio.sleep(self.watchdog_seconds / 2)
+            else:
+                await wait_for_tick(_RETRY_SECONDS)
 
     def close(self) -> None:
         if self._socket is not None:

@@ -8,6 +8,7 @@ that is bounded across the cluster (:meth:`Healing.due`).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import floor
 from random import Random
 from typing import Final
 
@@ -37,7 +38,9 @@ class Healing:
     def idle(self, now: float) -> list[Step]:
         """Schedule the next check for unreachable members."""
         self._begun = False
-        return [SetTimer(HealDue(), now + _IDLE_SECONDS * (0.5 + self._rng.random()))]
+        due = now + _IDLE_SECONDS * (0.5 + self._rng.random())
+        # On a full second, when other timers wake the process anyway.
+        return [SetTimer(HealDue(), max(floor(due), floor(now) + 1))]
 
     def knock(self, node: NodeId, now: float) -> list[Step]:
         """Ask a newly unreachable node for a link, with a probability that selects a few nodes and favours those with room."""

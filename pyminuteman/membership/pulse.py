@@ -21,6 +21,7 @@ from math import inf
 from typing import Any, Final
 
 from pyminuteman._util.packing import packb
+from pyminuteman._util.ticks import next_tick
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.codec import PROTOCOL_VERSIONS
 from pyminuteman.membership.config import MembershipConfig
@@ -43,7 +44,8 @@ from pyminuteman.membership.wire import Differs, Event, Payload, Silent
 _log = logging.getLogger("pyminuteman.membership")
 SILENCE_SECONDS: Final = 5.0
 """Watchdog timeout of the event loop. Above the longest stall that a loop has been seen to recover from."""
-_TICK_SECONDS: Final = 1.0
+_TICK_SECONDS: Final = 2.0
+"""The thread wakes a loop that has not called for this long. A sound loop calls every second, in :meth:`Pulse.wait`."""
 _SLACK_SECONDS: Final = 0.012
 """Heartbeats due this soon are sent early when the thread is awake anyway, to save a wake-up."""
 _HELPERS_SECONDS: Final = 0.5
@@ -239,7 +241,6 @@ class Pulse:
         # Freed with the last reference, so the detector and gossip stay usable after close(), and always before the ring.
         self._pulse: Any = ffi.gc(out[0], lambda pulse, _lane=self._lane: lib.pmm_pulse_free(pulse))
         self._readiness = Readiness(lib.pmm_pulse_eventfd(self._pulse))
-        self.wait = self._readiness.wait
         self.hurry = self._readiness.hurry
         self.detector = _Detector(self._pulse)
         self.gossip = _Gossip(config, self._pulse)
@@ -252,6 +253,10 @@ class Pulse:
         self._table_state: tuple[int, bool] | None = None
         self._helpers_wanted = config.indirect_probes
         self._helpers_due = inf
+
+    async def wait(self, until: float) -> None:
+        """Wait for an event, but at most until the next tick. Then the thread need not wake the loop to see that it runs."""
+        await self._readiness.wait(min(until, next_tick()))
 
     def close(self) -> None:
         """Stop the thread. Idempotent."""

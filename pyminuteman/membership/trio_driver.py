@@ -14,6 +14,7 @@ import trio
 
 from pyminuteman._system.wall_clock import WallOffset
 from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.addresses import Address, Contact, NodeId
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.contacts import Contacts
@@ -315,8 +316,7 @@ class Membership:
         """Follow the host's clock and routes: NTP may set the one, and a VPN may come up, after the start."""
         clock = WallOffset()
         while True:
-            # On the full second, when the store's timer wakes the process anyway.
-            await trio.sleep_until(math.floor(trio.current_time()) + 1)
+            await wait_for_tick()
             now, contacts = trio.current_time(), self._contacts.endpoints
             effects = self._node.set_wall_offset(clock.read(), now)
             if contacts or not self.active_view:  # a new default route is no reason to leave an address that works

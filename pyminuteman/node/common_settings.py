@@ -10,13 +10,13 @@ import json
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import reduce
-from math import floor
 from operator import getitem
 from typing import Final
 
 import trio
 
 from pyminuteman._util.strings import abbreviate
+from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.addresses import NodeId
 from pyminuteman.config.description import describe
 from pyminuteman.config.settings import KEYS, Configuration
@@ -65,8 +65,7 @@ class CommonSettings:
                 self._answers = {identity: answer for identity, answer in self._answers.items() if identity in neighbours}
                 for node, _ in neighbours.keys() - self._answers.keys():
                     await self._send(node, b"")
-                # On a full second, when the store's timer wakes the process anyway.
-                await trio.sleep_until(floor(trio.current_time()) + _ASK_SECONDS)
+                await wait_for_tick(_ASK_SECONDS)
 
     def _neighbours(self) -> dict[tuple[NodeId, int], str]:
         """Their names, by id and epoch."""

@@ -51,16 +51,18 @@ async def check_again(runner: NodeRunner, vip: VIPKey, backend: Backend) -> str:
 
 async def answer_questions(runner: NodeRunner) -> None:
     """Check backends for other nodes, until cancelled."""
+    places = trio.Semaphore(_CHECKS_AT_ONCE)
 
-    async def work() -> None:
-        async for packet in questions:
-            with suppress(ValueError, TypeError, RecursionError, LocalProtocolError):  # it is malformed, or this node leaves
-                await _answer(runner, packet)
+    async def answer(packet: Delivered) -> None:
+        with suppress(ValueError, TypeError, RecursionError, LocalProtocolError):  # it is malformed, or this node leaves
+            await _answer(runner, packet)
+        places.release()
 
     with runner.membership.subscribe(_QUESTIONS) as questions:
         async with trio.open_nursery() as nursery:
-            for _ in range(_CHECKS_AT_ONCE):
-                nursery.start_soon(work)
+            async for packet in questions:
+                await places.acquire()  # meanwhile further questions wait in the subscription, which is bounded
+                nursery.start_soon(answer, packet)
 
 
 async def _answer(runner: NodeRunner, question: Delivered) -> None:

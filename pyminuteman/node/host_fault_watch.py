@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from math import floor
 from typing import Final, NoReturn
 
-import trio
-
+from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.health.host_faults import Fault
 from pyminuteman.health.this_host import full_table, present_faults
@@ -25,8 +23,7 @@ async def watch_host_faults(events: EventLog) -> NoReturn:
     """Emit an event when a fault begins and when it ends, until cancelled."""
     reported: list[Fault] = []
     while True:
-        # On the full second, when the store's timer wakes the process anyway.
-        await trio.sleep_until(floor(trio.current_time()) + _POLL_SECONDS)
+        await wait_for_tick(_POLL_SECONDS)
         if reported:
             full_table(_POLL_SECONDS)  # a table may go on losing the packets of clients while no check fails
         before, reported = reported, present_faults()

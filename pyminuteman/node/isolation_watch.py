@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import floor
 from typing import Final, NoReturn
 
-import trio
-
+from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.controller.event_log import EventLog
 
 _POLL_SECONDS: Final = 1.0
@@ -17,8 +15,7 @@ async def watch_isolation(isolation: Callable[[], str], events: EventLog) -> NoR
     """Emit an event whenever ``isolation`` begins to give a reason, until cancelled. ``member_up`` marks the end."""
     reported = False
     while True:
-        # On the full second, when the store's timer wakes the process anyway.
-        await trio.sleep_until(floor(trio.current_time()) + _POLL_SECONDS)
+        await wait_for_tick(_POLL_SECONDS)
         why = isolation()
         if why and not reported:
             events.emit("isolated", f"this node cannot reach any other node: {why}")

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Sequence
-from math import floor
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn, Self
 
 import trio
 
-from pyminuteman._system.state_files import make_spare, remove_spare, save_spares, spare_of
+from pyminuteman._system.state_files import make_spare, on_spare_file, remove_spare, save_spares, spare_of
+from pyminuteman._util.ticks import next_tick
 
 _RETRY_SECONDS: Final = 5.0
+_LOOK_SECONDS: Final = 60.0
+"""For the files that another process leaves there, such as ``minuteman doctor``."""
 _NAMES_MAX: Final = 10
 _log = logging.getLogger("pyminuteman.daemon")
 
@@ -24,6 +27,7 @@ class UnsavedFiles:
         self._directories = directories
         self._spares: list[Path] = []
         self._problem = ""
+        self._written = trio.Event()
 
     def __enter__(self) -> Self:
         for directory in self._directories:
@@ -42,10 +46,18 @@ class UnsavedFiles:
 
     async def run(self) -> NoReturn:
         """Keep trying to save the files, until cancelled."""
-        while True:
-            await self.save()
-            # On a full second, when the store's timer wakes the process anyway.
-            await trio.sleep_until(floor(trio.current_time()) + _RETRY_SECONDS)
+        token = trio.lowlevel.current_trio_token()
+
+        def wake() -> None:
+            with suppress(trio.RunFinishedError):  # the writer may belong to another node of this process
+                token.run_sync_soon(lambda: self._written.set())  # noqa: PLW0108 - the event is replaced
+
+        with on_spare_file(wake):
+            while True:
+                self._written = trio.Event()
+                await self.save()
+                with trio.move_on_at(next_tick(_RETRY_SECONDS if self._problem else _LOOK_SECONDS)):
+                    await self._written.wait()
 
     async def save(self) -> None:
         """Try once, and bring the problem up to date."""

@@ -12,10 +12,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from math import floor
 from typing import Final
 
 import trio
 
+from pyminuteman._util.ticks import next_tick
 from pyminuteman.controller.claims.mistakes import log_problems
 from pyminuteman.controller.claims.own import SourceSnapshot, Vouch
 from pyminuteman.controller.event_log import EventLog
@@ -27,7 +29,7 @@ from pyminuteman.sources.file import FileSource
 from pyminuteman.sources.push import PushSource
 
 _POLL_SECONDS: Final = 0.5
-"""Polling interval for failures, which sources do not signal."""
+"""How often a failing source is looked at. Sources do not signal their failures."""
 _REOPEN_SECONDS: Final = 5.0
 _REPORT_AFTER_SECONDS: Final = 5.0
 """Shorter failures, such as one lost request, are not reported."""
@@ -55,6 +57,7 @@ class SourceRunner:
         self._is_reported = False
         self._silence_seconds = SILENCE_SECONDS
         self._withdraws = False
+        self._silence_set = trio.Event()
         self._read_scope = trio.CancelScope()
         self._run_scope = trio.CancelScope()
 
@@ -99,6 +102,7 @@ class SourceRunner:
     def set_silence(self, seconds: float, *, withdraws: bool) -> None:
         """Set after how many seconds of failure it is stale, and whether its VIPs are then withdrawn. Applies at once."""
         self._silence_seconds, self._withdraws = seconds, withdraws
+        self._silence_set.set()
         self._update_status()
 
     def end(self) -> None:
@@ -143,8 +147,16 @@ class SourceRunner:
 
     async def _poll_status(self) -> None:
         while True:
-            await trio.sleep(_POLL_SECONDS)
+            with trio.move_on_at(next_tick(self._poll_seconds())):
+                await self._silence_set.wait()
+            self._silence_set = trio.Event()
             self._update_status()
+
+    def _poll_seconds(self) -> float:
+        if self.source.status.failing_since is not None:
+            return _POLL_SECONDS
+        # A failure that begins now has no effect until it has lasted this long.
+        return max(_POLL_SECONDS, floor(min(_REPORT_AFTER_SECONDS, self._silence_seconds)))
 
     def _update_status(self) -> None:
         status, since = self.source.status, self.source.status.failing_since

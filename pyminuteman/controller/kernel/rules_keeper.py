@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, NoReturn
 
 import trio
 
+from pyminuteman._util.ticks import next_tick
 from pyminuteman.controller.kernel.problems import Problems
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.watch import RulesetWatch
@@ -96,9 +97,10 @@ class RulesKeeper:
                     failures, told = 0, ""
                     seen = watch.mark()
                     # A failed attempt may itself change the mark, so a set that fails waits for its retry.
-                    await self._wait(await self._look([rules for rules in self._sets if not self._failures[rules.step]]))
+                    pause = await self._look([rules for rules in self._sets if not self._failures[rules.step]])
+                    await self._wait_until(trio.current_time() + pause)
                     while watch.mark() == seen:  # iptables-legacy gives no notice
-                        await self._wait(_POLL_SECONDS)
+                        await self._wait_until(next_tick(_POLL_SECONDS))
                 await trio.sleep(_SETTLE_SECONDS)
             except (HostSetupError, OSError) as error:  # the namespace may have vanished
                 failures += 1
@@ -106,9 +108,8 @@ class RulesKeeper:
                     self._tell(f"our packet filter rules could not be checked or restored: {error}")
                 await trio.sleep(_RETRY.wait_seconds(failures, self._rng))
 
-    async def _wait(self, seconds: float) -> None:
+    async def _wait_until(self, end: float) -> None:
         """Let time pass, and meanwhile look at the sets that become due."""
-        end = trio.current_time() + seconds
         while trio.current_time() < end:
             with trio.move_on_at(min([end, *self._due.values()])):
                 await self._wake.wait()

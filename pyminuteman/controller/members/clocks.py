@@ -10,11 +10,12 @@ import struct
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from math import floor, inf
+from math import inf
 from typing import Final
 
 import trio
 
+from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.addresses import NodeId
 from pyminuteman.membership import LocalProtocolError, Membership
 
@@ -46,8 +47,7 @@ class Clocks:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._listen)
             while True:
-                # On a full second, when the store's timer wakes the process anyway.
-                await trio.sleep_until(floor(trio.current_time()) + _ASK_AGAIN_SECONDS)
+                await wait_for_tick(_ASK_AGAIN_SECONDS)
                 await self._ask()
 
     async def _ask(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 import trio
@@ -146,15 +147,17 @@ class StatusReader:
     def isolation(self) -> str:
         """Why this node is isolated; empty if it is not."""
         membership, moment = self.runner.membership, now()
-        return isolation(
+        reason = partial(
+            isolation,
             membership.me,
             self.runner.controller.members().values(),
             membership.contacts,
-            membership.metrics(),
             started_at=moment.clock - (moment.wall - self.runner.started_at),
             now=moment.clock,
             wall=moment.wall,
         )
+        # This is asked every second. The metrics are slow to collect, and only add clues to a reason.
+        return reason({}) and reason(membership.metrics())
 
 
 def default_checks(node: NodeRunner) -> Mapping[BackendKey, Health]:
