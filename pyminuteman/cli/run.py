@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import resource
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -14,6 +14,7 @@ import click
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.config_options import config_file, load, settings
 from pyminuteman.cli.options import examples
+from pyminuteman.daemon.imports import load_parts, loading, same_release
 from pyminuteman.errors import MinutemanError
 from pyminuteman.extras import MissingExtra, check_extra
 
@@ -41,6 +42,14 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
 
     Use 'minuteman check-config' to check the configuration, and 'minuteman doctor' to check the host.
     """
+    with same_release():
+        with loading():
+            daemon = _prepare(path, overrides, user)
+        return exit_codes.CONFIGURATION if daemon is None else daemon()
+
+
+def _prepare(path: Path, overrides: dict[str, str], user: str | None) -> Callable[[], int] | None:
+    """Load the configuration and its code, and drop the rights. Return what runs the daemon, or None if it cannot run here."""
     # Slow imports that --help does not need.
     from pyminuteman.config.description import describe  # noqa: PLC0415
     from pyminuteman.config.load import all_remarks, load_config  # noqa: PLC0415
@@ -72,8 +81,9 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     from pyminuteman.membership.priority import allow_realtime  # noqa: PLC0415
 
     if not is_provided_for(config, os.environ):
-        return exit_codes.CONFIGURATION
+        return None
     owner = None if user is None else User.named(user)
+    load_parts(config)
     make_socket_directory(config.api, owner)
     if owner is not None:
         if config.node.realtime:
@@ -82,8 +92,11 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     # Shells allow 1,024 files, for the sake of programs that use select(2).
     hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    gc.freeze()  # saves collections 10 ms of scanning imported objects
     sys.setswitchinterval(0.001)  # a busy thread then delays each outgoing datagram by 1 ms instead of 5
-    with bare_errors():
-        has_left = trio.run(run, config, load_again, describe)
-    return exit_codes.LEFT if has_left else exit_codes.OK
+
+    def daemon() -> int:
+        with bare_errors():
+            has_left = trio.run(run, config, load_again, describe)
+        return exit_codes.LEFT if has_left else exit_codes.OK
+
+    return daemon

@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -43,7 +43,6 @@ from pyminuteman.controller.events.changes import ChangeEvents
 from pyminuteman.controller.events.messages import is_about_member, member_event, override_events
 from pyminuteman.controller.floating.peers import PREFIX as FLOATING
 from pyminuteman.controller.kernel.intentions import Intentions
-from pyminuteman.controller.kernel.namespaces import Namespaces
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.members.clocks import Clocks
@@ -59,6 +58,9 @@ from pyminuteman.kv.store import Changes
 from pyminuteman.membership import EpochTaken, Membership, MemberUp, MemberUpdated
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey
+
+if TYPE_CHECKING:
+    from pyminuteman.controller.kernel.namespaces import Namespaces
 
 _PUBLISHED: Final = (
     *PREFIXES,

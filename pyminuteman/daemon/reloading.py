@@ -6,6 +6,7 @@ A reload that changes nothing writes nothing to the kernel or the store.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -23,6 +24,8 @@ from pyminuteman.daemon.logs import log_remarks, start_log
 from pyminuteman.errors import MinutemanError
 from pyminuteman.node.configurator import Prepared
 from pyminuteman.node.node import Parts
+
+_log = logging.getLogger("pyminuteman.daemon")
 
 
 class _Renewable(Protocol):
@@ -84,7 +87,16 @@ class Reloader:
             return reloaded
 
     def _read(self) -> _PendingReload:
-        """Read and validate everything. Blocks."""
+        """Read and validate everything, and load the code of new kinds of sources. Blocks."""
+        try:
+            return self._validate()
+        except MinutemanError:
+            raise
+        except Exception as error:  # after an upgrade an import can raise anything, and the daemon must go on
+            _log.exception("the reload has failed")
+            raise MinutemanError(f"{error}; to apply this configuration, run: systemctl restart minuteman") from error
+
+    def _validate(self) -> _PendingReload:
         loaded = self.load()
         config = in_force(self.parts.configurator.config, loaded)
         prepared = self.parts.configurator.prepare(config)

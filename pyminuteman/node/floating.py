@@ -19,14 +19,8 @@ from pyminuteman.node.floating_addresses import FloatingAddresses
 
 
 @asynccontextmanager
-async def keep_lans(host: HostSettings, journal: Journal | None, events: EventLog) -> AsyncIterator[LanKeeper | None]:
-    """Keep the leases of the last run, and watch the LANs, for the duration of the block.
-
-    Without floating addresses, do nothing.
-    """
-    if journal is None or not host.floating:
-        yield None
-        return
+async def keep_lans(host: HostSettings, journal: Journal, events: EventLog) -> AsyncIterator[LanKeeper]:
+    """Keep the leases of the last run, and watch the LANs, for the duration of the block."""
     keeper = LanKeeper(host, journal, partial(_tell, events))
     async with open_background() as nursery:
         await nursery.start(keeper.run)
@@ -42,10 +36,8 @@ def _tell(events: EventLog, move: Move, segment: Segment) -> None:
     events.emit("floating", text, {"address": move.address, "holds": move.is_taken, "node": None})
 
 
-def connect_floating(keeper: LanKeeper | None, status: StatusReader, setup: HostSetup | None) -> FloatingAddresses | None:
+def connect_floating(keeper: LanKeeper, status: StatusReader, setup: HostSetup) -> FloatingAddresses:
     """Connect the addresses to a control loop that does not run yet, and to its status."""
-    if keeper is None or setup is None:
-        return None
     runner = status.runner
     floating = FloatingAddresses(keeper, runner, setup)
     runner.parts.floating_entries = floating.entries

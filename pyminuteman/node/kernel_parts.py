@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -16,7 +16,6 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, NamespaceSpec
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.resets import Resets
@@ -27,6 +26,9 @@ from pyminuteman.host.filter import containers
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable, Scope, TableBackend
 from pyminuteman.vips.desired import DesiredState
+
+if TYPE_CHECKING:
+    from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, NamespaceSpec
 
 _LEDGERS: Final = "namespaces"
 
@@ -46,6 +48,8 @@ def namespaces(config: Configuration, emit: Emit, prober: Prober) -> Namespaces 
     """Build the manager of other network namespaces; None if none are configured."""
     if config.namespaces.directory is None:
         return None
+    from pyminuteman.controller.kernel.namespaces import Namespaces  # noqa: PLC0415 - most nodes have none
+
     ledgers = config.node.state_directory / _LEDGERS
     return Namespaces(
         config.namespaces.directory, make=partial(_manage_namespace, config, emit, prober), ledgers=ledgers, emit=emit
@@ -58,6 +62,8 @@ def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, spec: N
     Its packet filter gets only the MSS clamp and the second chance: connections come from the namespace's own address, and it
     routes for nobody. Set-up changes are not journalled, since they vanish with the namespace.
     """
+    from pyminuteman.controller.kernel.namespaces import ManagedNamespace  # noqa: PLC0415 - see above
+
     host = config.host
     own = host_settings(config)
     is_silent = own.announce == "none"

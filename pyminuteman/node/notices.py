@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from math import floor, inf
-from typing import Final, NoReturn
+from math import inf
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
 from pyminuteman._system.local_addresses import is_own
 from pyminuteman._system.state_files import spare_of
 from pyminuteman._util.strings import abbreviate
+from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.addresses import WILDCARDS, HostPort
-from pyminuteman.controller.dns import NameServer
 from pyminuteman.host.journal import Journal
 from pyminuteman.membership import Membership
 from pyminuteman.node.configurator import Configurator
+
+if TYPE_CHECKING:
+    from pyminuteman.controller.dns import NameServer
 
 _SAMPLE_SECONDS: Final = 5.0
 _RECENT_SECONDS: Final = 35.0
@@ -69,8 +72,7 @@ class Notices:
     async def run(self) -> NoReturn:
         """Note when the counters grow, until cancelled."""
         while True:
-            # On a full second, when the store's timer wakes the process anyway.
-            await trio.sleep_until(floor(trio.current_time()) + _SAMPLE_SECONDS)
+            await wait_for_tick(_SAMPLE_SECONDS)
             metrics = self._membership.metrics()
             for name, (count, _) in self._counts.items():
                 if metrics.get(name, 0) > count:

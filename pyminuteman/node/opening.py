@@ -22,7 +22,6 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober, check_of
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.connection_watch import ConnectionWatch
-from pyminuteman.controller.dns import open_names
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.restart import announce_exit, clear_restart
@@ -35,13 +34,11 @@ from pyminuteman.host.setup import HostSetup
 from pyminuteman.ipvs import NetlinkBackend, TableBackend
 from pyminuteman.membership import Membership
 from pyminuteman.node import composition as make
-from pyminuteman.node import kernel_parts
+from pyminuteman.node import kernel_parts, optional_parts
 from pyminuteman.node.arguments import Request, read_arguments
 from pyminuteman.node.common_settings import CommonSettings
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotNow
-from pyminuteman.node.fake_checks import FakeChecks
-from pyminuteman.node.floating import connect_floating, float_addresses, keep_lans
 from pyminuteman.node.fresh_checks import answer_questions
 from pyminuteman.node.host_fault_watch import host_fault_problems, watch_host_faults
 from pyminuteman.node.isolation_watch import watch_isolation
@@ -163,7 +160,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     unsaved = stack.enter_context(UnsavedFiles(kernel_parts.state_directories(config) if kernel is None else ()))
     journal = Journal(config.node.state_directory) if config.host.setup and kernel is None else None
     # This is early, because the rest of the start may take longer than the lease of a floating address lasts.
-    keeper = await stack.enter_async_context(keep_lans(config.host, journal, events))
+    keeper = await optional_parts.open_lans(config.host, journal, events, stack)
     membership = await stack.enter_async_context(make.membership_of(config))
     await _join(config, membership)
     store = await stack.enter_async_context(make.store_of(config, membership, is_single=request.is_single))
@@ -174,11 +171,9 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
 
     await stack.enter_async_context(announce_exit(membership, store, leaves))
     setup = await _set_up(request, journal, events, stack)  # meanwhile the store catches up with the cluster
-    names = await stack.enter_async_context(
-        open_names(config.names.dns_bind, config.names.zone, events.emit, forward=config.names.forward)
-    )
+    names = await optional_parts.open_names(config, events, stack)
     builder = make.builder(config, make.own_addresses(config, membership))
-    fake = None if kernel is None else FakeChecks(kernel, settings_name_a_check=request.names_a_check)
+    fake = optional_parts.fake_checks(kernel, settings_name_a_check=request.names_a_check)
     prober = Prober(builder.table, make_check=check_of if fake is None else fake.probe)
     synced = names.publish if names else None
     reconciler = kernel_parts.reconciler(config, emit=events.emit, host=setup, synced=synced, prober=prober, kernel=double)
@@ -215,7 +210,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     )
     if names:
         status.reporters.append(partial(name_collisions, configurator, names))
-    floating = connect_floating(keeper, status, setup)
+    floating = optional_parts.connect_floating(keeper, status, setup)
     commands = Commands(runner, floating)
     pushes = SavedPushes(config.node.state_directory, runner, commands, unsaved.save)
     status.reporters += [unsaved.problems, pushes.problems]
@@ -230,7 +225,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     nursery.start_soon(answer_questions, runner)
     nursery.start_soon(clear_restart, store, runner.ready)
     if floating is not None:
-        await stack.enter_async_context(float_addresses(floating, lambda: leaves() or reconciler.options.on_exit != "keep"))
+        await optional_parts.float_addresses(floating, lambda: leaves() or reconciler.options.on_exit != "keep", stack)
     closed = trio.Event()
     stack.callback(events.wake_readers)
     stack.callback(closed.set)

@@ -14,7 +14,6 @@ kills them all.
 from __future__ import annotations
 
 import contextlib
-import gc
 import json
 import os
 import selectors
@@ -22,6 +21,7 @@ import signal
 import sys
 from typing import Any, Final, NoReturn
 
+from pyminuteman.daemon.imports import loading
 from pyminuteman.host.namespaces import enter
 from pyminuteman.testing.processes import die_with_parent
 
@@ -30,8 +30,8 @@ _READ_BYTES: Final = 1 << 16
 
 def main() -> int:
     """Serve requests until standard input closes."""
-    _import_all()
-    gc.freeze()  # a collection in a child would write to, and so copy, every page of what was imported
+    with loading():  # a collection in a child would write to, and so copy, every page of what was imported
+        _import_all()
     return _Starter().run()
 
 
@@ -41,10 +41,13 @@ def _import_all() -> None:
     import pyminuteman.cli.vips.sources  # noqa: PLC0415
     import pyminuteman.config.load  # noqa: PLC0415
     import pyminuteman.daemon.app  # noqa: PLC0415
+    import pyminuteman.daemon.container  # noqa: PLC0415
     import pyminuteman.daemon.heap  # noqa: PLC0415
     import pyminuteman.daemon.logs  # noqa: PLC0415
     import pyminuteman.daemon.privileges  # noqa: PLC0415
-    import pyminuteman.membership.priority  # noqa: PLC0415, F401
+    import pyminuteman.daemon.rights  # noqa: PLC0415
+    import pyminuteman.membership.priority  # noqa: PLC0415
+    import pyminuteman.node.floating  # noqa: PLC0415, F401
 
 
 class _Starter:

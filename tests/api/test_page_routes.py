@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
+from pyminuteman.api.page import WebPage
 from pyminuteman.http_client import HttpError
 from tests.api.double import Double, unix_api
 
@@ -62,3 +64,18 @@ async def test_the_api_works_without_a_page(tmp_path: Path) -> None:
             await client.json("GET", "/")
         assert caught.value.status == 404
         assert (await client.json("GET", "/v1/status"))["version"] == 1
+
+
+@pytest.mark.trio
+async def test_a_template_engine_that_cannot_be_loaded_fails_only_the_page(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with unix_api(tmp_path, Double(), page=WebPage()) as (client, _):
+        with monkeypatch.context() as patch:
+            patch.setitem(sys.modules, "jinja2", None)
+            with pytest.raises(HttpError) as caught:
+                await client.json("GET", "/")
+        assert caught.value.status == 500
+        assert "jinja2" in caplog.text
+        async with client.stream("GET", "/") as response:
+            assert b"<html" in await response.read()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -533,3 +534,22 @@ async def test_two_reloads_at_once_take_turns(files: Files) -> None:
                 nursery.start_soon(reload)
         assert sorted(len(done.changes) for done in found) == [0, 0, 0, 0, 1]
         assert [runner.name for runner in one.node.runners] == ["files", "more"]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("error", [OSError(24, "Too many open files"), AttributeError("of another release")], ids=repr)
+async def test_a_source_whose_code_cannot_be_loaded_fails_only_the_reload(
+    files: Files, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    def import_module(name: str) -> object:
+        if "consul" in name:
+            raise error
+        return importlib.import_module(name)
+
+    async with bench(files) as one:
+        files.source("consul", place="consul:http://127.0.0.1:1")
+        monkeypatch.setattr("pyminuteman.sources.options.import_module", import_module)
+        with pytest.raises(MinutemanError, match="systemctl restart minuteman"):
+            await one.reload()
+        assert str(error) in dict(one.reloading.problems())["reload"]
+        assert [runner.name for runner in one.node.runners] == ["files"]

@@ -1,0 +1,78 @@
+"""When the daemon loads its code.
+
+1. All that its configuration uses is loaded at the start, before it drops its rights. So is all that it needs to report a
+   failure, to answer its API and to end. Parts that only a restart can switch on are not loaded otherwise.
+2. Two things may be loaded later: a kind of source that a reload adds, and the template engine of the web page. Both are loaded
+   in a thread. If that fails, only the reload or the request fails.
+3. An upgrade replaces the files under a running daemon. It then refuses to load more of this package, which would mix releases.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import pyminuteman
+
+if TYPE_CHECKING:
+    from pyminuteman.config.settings import Configuration
+
+_RELEASE_FILE: Final = Path(pyminuteman.__file__)
+"""It holds the version."""
+
+
+@contextmanager
+def loading() -> Iterator[None]:
+    """Keep the garbage collector away from what the block imports, which stays for as long as the process runs.
+
+    The collector would scan those objects again and again while they pile up, for a tenth of the start's time.
+    """
+    gc.disable()
+    try:
+        yield
+        gc.freeze()
+    finally:
+        gc.enable()
+
+
+def load_parts(config: Configuration) -> None:
+    """Import the modules that a node with this configuration would import while it opens. Reading it has loaded the sources."""
+    modules = ["ipvs._native", "membership.pulse", "membership.security.native_lane"]
+    if config.host.floating:
+        modules += ["node.floating"]
+    if config.names.dns_bind is not None:
+        modules += ["controller.dns", "vips.dns_server"]
+    if config.namespaces.directory is not None:
+        modules += ["controller.kernel.namespaces"]
+    if config.store.engine == "etcd":
+        modules += ["kv.etcd"]
+    for module in modules:
+        with suppress(ImportError):  # the part tries again, and says what to install
+            import_module(f"pyminuteman.{module}")
+
+
+class _SameRelease:
+    """A finder (importlib, "MetaPathFinder") that finds nothing, and stops the import if the package has been replaced."""
+
+    def __init__(self) -> None:
+        self._at_start = _RELEASE_FILE.read_bytes()
+
+    def find_spec(self, name: str, _path: object, _target: object = None, /) -> None:
+        if name.startswith("pyminuteman.") and _RELEASE_FILE.read_bytes() != self._at_start:
+            raise ImportError("another release of pyminuteman has been installed since the daemon started", name=name)
+
+
+@contextmanager
+def same_release() -> Iterator[None]:
+    """During the block, importing a module of this package raises ImportError if another release has been installed."""
+    finder = _SameRelease()
+    sys.meta_path.insert(0, finder)
+    try:
+        yield
+    finally:
+        sys.meta_path.remove(finder)
