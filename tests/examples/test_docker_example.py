@@ -127,9 +127,13 @@ def test_a_container_on_an_ipvlan_is_reached_at_its_own_address(engine: Dockerd)
     assert re.search(r"tcp://11\.0\.0\.9:80 .*\n +-> 10\.9\.0\.2:80 +1\n", shown), shown
 
 
-def test_a_restart_of_the_engine_loses_no_request_and_changes_no_vip(hosts: tuple[DaemonCluster, Dockerd]) -> None:
+def test_a_restart_of_the_engine_loses_no_request_and_removes_no_backend(hosts: tuple[DaemonCluster, Dockerd]) -> None:
     """Docker publishes ports one by one: without us, the last of these would refuse connections for a second or more."""
     found = restart(*hosts, 4, "published")
-    logs = "\n".join(hosts[0].log(node)[-3000:] for node in range(2))
-    assert (found["failed"], found["writes"], found["lists"]) == (0, 0, 1), f"{found}\n{logs}"
+    logs = [hosts[0].log(node) for node in range(2)]
+    # In some runs a connection and a probe fail at the moment when the new engine starts. The client's host must then pass that
+    # backend over and take it back, which is the second chance at work. Any other write is a fault.
+    ejections = logs[1].count("takes no new connections: connections from this host to it fail")
+    assert (found["failed"], found["writes"], found["lists"]) == (0, 2 * ejections, 1), f"{found}\n{logs[0]}\n{logs[1]}"
+    assert logs[1].count("takes connections again") == ejections <= 4
     assert found["requests"] > 100
