@@ -35,8 +35,8 @@ def loading() -> Iterator[None]:
     gc.disable()
     try:
         yield
-        gc.freeze()
     finally:
+        gc.freeze()  # after an error too, whose message would wait for one large collection
         gc.enable()
 
 

@@ -17,4 +17,5 @@ def test_the_collector_runs_again_after_a_start_that_fails() -> None:
 
     with pytest.raises(KeyError):
         start()
+    gc.unfreeze()  # the objects of other tests
     assert gc.isenabled()
