@@ -14,11 +14,15 @@ from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import dns.message
+import dns.query
+import dns.rcode
 import pytest
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.membership import Key, save_key_file
+from pyminuteman.vips.allocation import DEFAULT_ZONE
 from tests.conftest import ROOT
 from tests.support.balanced_host import Server
 from tests.support.kernel import ip, ipvsadm
@@ -159,8 +163,12 @@ def test_a_daemon_loads_all_its_parts_before_it_changes_its_user(daemon: Daemon)
     )
     with daemon.running("--user", str(NOBODY), *(f"--set={setting}" for setting in settings)):
         daemon.operate()
+        for kind in ("A", "AAAA", "SRV", "SOA", "NS"):
+            question = dns.message.make_query(DEFAULT_ZONE, kind, use_edns=0)
+            assert dns.query.udp(question, "127.0.0.1", PATIENCE_SECONDS, 5353).rcode() == dns.rcode.NOERROR
     assert daemon.imported_by(0) >= OPTIONAL
-    assert daemon.imported_by(NOBODY) == set()
+    # dnspython takes the size in an EDNS record for a class, and looks for a module of that name. There is none.
+    assert daemon.imported_by(NOBODY) <= {"dns.rdtypes.CLASS1232"}
 
 
 def test_after_an_upgrade_the_daemon_goes_on_and_loads_nothing_of_the_new_release(daemon: Daemon) -> None:
