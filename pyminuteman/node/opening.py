@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, closing
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -55,6 +55,9 @@ from pyminuteman.node.unsaved import UnsavedFiles
 from pyminuteman.node.waits import Waits
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.vips.allocation import IPV4_RANGE
+
+if TYPE_CHECKING:
+    from pyminuteman.node.fake_checks import FakeChecks
 
 _JOIN_SECONDS: Final = 5.0
 """How long to wait for a contact before going on alone; joining continues in the background."""
