@@ -13,6 +13,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman._system.forks import close_on_fork
+from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.addresses import parse_address
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.checks import failure_of
@@ -85,7 +86,7 @@ class OpenConnections:
     async def watch(self, read: Callable[[], Awaitable[Statistics]], on_news: Callable[[], object]) -> NoReturn:
         """Run until cancelled."""
         while True:
-            await trio.sleep(_LOOK_SECONDS)
+            await wait_for_tick(_LOOK_SECONDS)
             statistics = await read() if self.needs_counters() else {}
             if self.follow(statistics, trio.current_time()):
                 on_news()
