@@ -334,6 +334,14 @@ def test_memory_is_bounded(monkeypatch) -> None:
 # A silent port
 
 
+def test_a_scan_of_a_backend_on_this_host_leaves_no_trace_although_its_answers_are_to_the_masqueraded_address() -> None:
+    seen, client, masqueraded, vip = samples.Samples(), ("11.0.0.1", 40000), ("10.0.0.1", 40000), ("11.0.0.1", 80)
+    for packet in (SYN, client, place(1)), (SYN_ACK, place(1), masqueraded), (FIN, client, vip), (FIN, place(1), masqueraded):
+        seen.note(Segment(*packet), 1.0)
+    assert list(seen.histories[place(1)].samples) == []
+    assert seen.take_overdue(1.5) == set()
+
+
 def test_a_silent_port_is_out_long_before_the_client_repeats_its_syn() -> None:
     host = warm(web(), web(at=VIPKey.udp("11.0.0.0", 1)))
     host.answers[key(1)] = SILENT

@@ -101,9 +101,11 @@ class Samples:
     def __init__(self) -> None:
         self.histories: dict[RawEndpoint, History] = {}
         self.unsettled: set[RawEndpoint] = set()
-        # Both are by client, because a client's packet may still be addressed to the VIP when it is reported.
-        self._opening: dict[RawEndpoint, _Opening] = {}
-        self._waiting: dict[RawEndpoint, Sample] = {}
+        # Both are by the client's port, which is all that the reports of one connection have in common. A client's packet may
+        # still be addressed to the VIP, and the answer of a backend on this host to the masqueraded address.
+        # If two clients have the same port at once, a sample is lost.
+        self._opening: dict[int, _Opening] = {}
+        self._waiting: dict[int, Sample] = {}
 
     @property
     def is_opening(self) -> bool:
@@ -113,25 +115,25 @@ class Samples:
         """Take a reported packet, and return the sample that it has begun or decided."""
         kind, sender, receiver = segment
         if kind is SegmentKind.SYN:
-            self._discard(self._waiting.get(sender))  # its port is used again
-            self._opening[sender] = _Opening(receiver, now)
+            self._discard(self._waiting.get(sender[1]))  # its port is used again
+            self._opening[sender[1]] = _Opening(receiver, now)
             return None
         if kind is SegmentKind.SYN_ACK:
             return self._accepted(receiver, sender, now)
-        self._opening.pop(receiver, None)  # a refusal, which the second chance deals with
-        sample = self._waiting.get(receiver)
+        self._opening.pop(receiver[1], None)  # a refusal, which the second chance deals with
+        sample = self._waiting.get(receiver[1])
         if sample is not None and sample.server == sender:
             self._of_backend(sample, kind, now)
             return sample
-        if (sample := self._waiting.get(sender)) is not None:
+        if (sample := self._waiting.get(sender[1])) is not None:
             self._of_client(sample, kind, now)
         return None
 
     def _accepted(self, client: RawEndpoint, server: RawEndpoint, now: float) -> Sample | None:
-        if client in self._waiting:
+        if client[1] in self._waiting:
             return None  # the backend repeats itself
         history = self._renew(server, now)
-        opening = self._opening.pop(client, None)  # a backend on this host has none for clients from elsewhere
+        opening = self._opening.pop(client[1], None)  # a backend on this host has none for clients from elsewhere
         if opening is not None:
             history.handshake_seconds = now - opening.sent_at
         if history.has_lost_syn and not (opening and opening.is_overdue):  # a SYN that was only slow is no loss
@@ -141,7 +143,7 @@ class Samples:
             # Under heavy traffic, the connections to a mute backend would all be dropped before they are overdue.
             is_mute = all(sample.outcome is not Outcome.ANSWERED for sample in history.samples)
             self._discard(history.samples[KEPT // 2 if is_mute else 0])
-        sample = self._waiting[client] = Sample(client, server, now)
+        sample = self._waiting[client[1]] = Sample(client, server, now)
         history.samples.append(sample)
         self.unsettled.add(server)
         return sample
@@ -160,7 +162,7 @@ class Samples:
         if kind is SegmentKind.FIN and sample.seconds < inf:
             self._give_up(sample, Outcome.FOLLOWED)
             return
-        del self._waiting[sample.client]
+        del self._waiting[sample.client[1]]
         sample.outcome = Outcome.ANSWERED if kind is SegmentKind.DATA else Outcome.CLOSED
         sample.seconds = now - sample.began
         if sample is self.histories[sample.server].samples[-1] and not sample.is_bad(LIMIT_SECONDS, now):
@@ -176,7 +178,7 @@ class Samples:
         if sample.seconds <= LIMIT_SECONDS:  # a port scan, or a short message that needs no answer
             self._discard(sample)
             return
-        del self._waiting[sample.client]
+        del self._waiting[sample.client[1]]
         sample.outcome = outcome
 
     def _discard(self, sample: Sample | None) -> None:
@@ -184,13 +186,13 @@ class Samples:
             return
         self.histories[sample.server].samples.remove(sample)
         if sample.outcome is Outcome.WAITING:
-            del self._waiting[sample.client]
+            del self._waiting[sample.client[1]]
 
     def forget(self, server: RawEndpoint) -> None:
         """Forget a backend's samples, if it has any."""
         for sample in self.histories.pop(server, History()).samples:
             if sample.outcome is Outcome.WAITING:
-                del self._waiting[sample.client]
+                del self._waiting[sample.client[1]]
         self.unsettled.discard(server)
 
     def lose_track(self, since: float) -> None:
@@ -202,10 +204,10 @@ class Samples:
     def take_overdue(self, now: float) -> set[RawEndpoint]:
         """The backends that have newly left a SYN unanswered for several round trips, unless a full queue explains that."""
         overdue = set()
-        for client, opening in list(self._opening.items()):
+        for port, opening in list(self._opening.items()):
             history, waited = self.histories.get(opening.server), now - opening.sent_at
             if waited >= _REPEAT_SECONDS:
-                del self._opening[client]
+                del self._opening[port]
             if history is None or opening.is_overdue:
                 continue
             if waited < max(_OVERDUE_SECONDS, _OVERDUE_ROUND_TRIPS * history.handshake_seconds):
