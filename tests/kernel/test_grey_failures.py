@@ -391,7 +391,9 @@ class Stream:
         first, received = self._sent + 1, self.collectors[node].received
 
         def have_arrived() -> bool:
-            self.send()
+            # IPVS drops a datagram whose flow still leads to a removed backend (ip_vs_in_hook), and a local sender hears of it.
+            with contextlib.suppress(PermissionError):
+                self.send()
             return any(all(b"%d" % (start + at) in received for at in range(6)) for start in range(first, self._sent))
 
         until(have_arrived, what)
