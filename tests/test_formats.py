@@ -18,6 +18,7 @@ from pyminuteman.membership import Key, Keyring, codec, load_key_file
 from pyminuteman.membership.messages import Peer, Probe
 from pyminuteman.membership.state_directory import SavedMember, StateDirectory
 from pyminuteman.node.saved_pushes import read_push
+from pyminuteman.sources.saved_addresses import read_addresses
 
 SAMPLES = Path(__file__).parent / "data/formats"
 A, B, C = (NodeId(letter * 16) for letter in (b"A", b"B", b"C"))
@@ -69,6 +70,11 @@ def test_pushed_1_keeps_its_vips_with_their_checks() -> None:
     serial, state = read_push(SAMPLES / "pushed-1/pushed-deploy.json")
     (vip,) = state.vips
     assert (serial, str(vip.key), vip.settings.check.path) == (7, "tcp://11.0.0.1:80", "/health?token=sample")
+
+
+def test_host_names_1_keeps_the_addresses_of_each_source() -> None:
+    saved = read_addresses(SAMPLES / "host-names-1/host-names.json")
+    assert saved == {"/etc/minuteman/vips.d": {"web1.example.org": ("10.0.0.5", "fd00::5")}}
 
 
 def test_key_file_1_keeps_its_keys_in_order(tmp_path: Path) -> None:

@@ -48,7 +48,6 @@ from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.stand_ins import StandIns, backends_in
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
@@ -98,9 +97,6 @@ class Controller:
         self._reader = ClaimReader(store, builder.claims, self._losing)
         self._claim_cache = ClaimCache()
         self._edits: dict[str, edits.Edits] = {}
-        self._stand_ins: dict[str, StandIns] = {}
-        self._found: KernelTable = {}
-        """The kernel's table at the start, until the first claims are made."""
         self.kept_by_edits: list[edits.Kept] = []
         self._known: tuple[dict[NodeId, Member], frozenset[NodeId], frozenset[NodeId]] | None = None
         self._hosts: dict[str, HostNews] = {}
@@ -162,9 +158,6 @@ class Controller:
     # Publishing
 
     def own_claims(self, sources: Sequence[SourceSnapshot]) -> Pieces[OwnClaims]:
-        self._stand_ins = {one.name: self._stand_ins.get(one.name) or StandIns() for one in sources}
-        sources = [self._with_stand_ins(source) for source in sources]
-        self._found = {}
         for source in sources if self._inherited else ():
             if source.state is None or source.state is self._described.get(source.name):
                 continue
@@ -193,22 +186,6 @@ class Controller:
             (claims.local if name in self.delegation.sources else claims.published).add_all(reading.entries)
         claims.published.entries.update(digests)
         return claims
-
-    def _with_stand_ins(self, source: SourceSnapshot) -> SourceSnapshot:
-        if source.state is None:
-            return source
-        return source._replace(state=self._stand_ins[source.name].follow(source.state, partial(self._earlier, source)))
-
-    def _earlier(self, source: SourceSnapshot, vip: VIPKey) -> Sequence[Backend]:
-        """The backends that a source gave to a VIP before the restart."""
-        claims = self._builder.claims.claims(vip)
-        for claim in claims:
-            if (claim.node, claim.source) == (str(self._store.me), source.name):
-                return claim.vip.backends
-        if claims:
-            return ()  # the kernel has the backends of others
-        # The store does not have the claims of a source with publish = "none".
-        return [backend for key in self._table.service_keys(vip) for backend in backends_in(self._found.get(key, {}))]
 
     def _last_edits(self, source: str) -> edits.Edits:
         me = self._store.me
@@ -271,7 +248,6 @@ class Controller:
     def begin(self, kernel: KernelTable, now: float) -> Pieces[None]:
         """Prepare the first :meth:`look`, given our services as found in the kernel."""
         self._in_kernel = frozenset(kernel)
-        self._found = kernel
         members = yield from self._follow_members(now)
         own = self._builder.claims.claims_by(self._store.me)
         self._inherited = {(claim.source, claim.vip.key) for claim in own}

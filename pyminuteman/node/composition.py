@@ -6,6 +6,7 @@ import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from pyminuteman.addresses import WILDCARDS
@@ -87,9 +88,14 @@ def store_of(
     )
 
 
+def member_addresses(membership: Membership) -> tuple[str, ...]:
+    """The addresses at which other nodes know this host, first the one that the membership uses."""
+    return membership.me.endpoint.address, *membership.me.addresses
+
+
 def own_addresses(config: Configuration, membership: Membership) -> frozenset[str]:
     """The addresses of this host, as far as they are known."""
-    addresses = {membership.me.endpoint.address, config.node.bind.address, *membership.me.addresses, *config.node.addresses}
+    addresses = {*member_addresses(membership), config.node.bind.address, *config.node.addresses}
     return frozenset(addresses).difference(WILDCARDS)
 
 
@@ -138,7 +144,7 @@ def reader_of(source: SourceConfig, node: NodeConfig | None = None, membership: 
 
         assert isinstance(reader, DockerSource)  # by its kind
         reader.local_names = LocalNames()
-        reader.member_addresses = lambda: (membership.me.endpoint.address, *membership.me.addresses)
+        reader.member_addresses = partial(member_addresses, membership)
     return reader
 
 

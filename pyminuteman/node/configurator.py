@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from typing import Final, NoReturn
 
@@ -22,6 +23,7 @@ from pyminuteman.kv import StoreError
 from pyminuteman.membership.security.key_file import KeyEntry, load_key_entries, revoked_in
 from pyminuteman.node import composition as make
 from pyminuteman.node import operator_sources
+from pyminuteman.sources import saved_addresses
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.file import FileSource
 from pyminuteman.vips.policy import Policy
@@ -46,6 +48,7 @@ class Configurator:
     Attributes:
         config: The effective configuration.
         readers: The sources in use, by name.
+        saved_addresses: The last addresses of the host names in their files.
         kept_keys: A warning about keys that have left the file and are still accepted; empty if there are none.
 
     Raises:
@@ -58,6 +61,7 @@ class Configurator:
         self.config = config
         self.kept_keys = ""
         self.readers: dict[str, Source] = {}
+        self.saved_addresses = saved_addresses.SavedAddresses(config.node.state_directory / saved_addresses.FILE_NAME)
         self._runner = runner
         self._set_policy = set_policy
         self._removed: tuple[SourceConfig, ...] = ()
@@ -204,10 +208,10 @@ class Configurator:
         known = {**self.readers, **readers}
         self.readers = {source.name: known[source.name] for source in self.config.sources}
         runner = self._runner
-        membership = runner.membership
         for reader in readers.values():
             if isinstance(reader, FileSource):  # also one that a program has made itself
-                reader.member_addresses = lambda: (membership.me.endpoint.address, *membership.me.addresses)
+                reader.name_context.member_addresses = partial(make.member_addresses, runner.membership)
+                reader.name_context.saved = self.saved_addresses
 
         def make_runner(name: str, source: Source) -> SourceRunner:
             return SourceRunner(name, source, events=runner.events, changed=runner.publish)

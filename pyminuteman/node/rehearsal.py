@@ -17,6 +17,7 @@ from pyminuteman.sources.backend_names import UNRESOLVED
 from pyminuteman.sources.base import Source, SourceState, awaits_lookups
 from pyminuteman.sources.file import IGNORED
 from pyminuteman.vips.check_files import closed_to_service
+from pyminuteman.vips.model import VIP
 
 _READ_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.3
@@ -38,9 +39,10 @@ def rehearse(config: Configuration, kinds: Collection[str]) -> tuple[list[Remark
             warnings += _remarks(index, [f"it cannot be read: {reader.status.reason or 'no answer in time'}"])
             continue
         vouch = make.vouch_of(config, source)
-        claims = claims_of(
-            source.name, state.vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ()
-        )
+        # The names may resolve only on the host that the files are meant for. The VIP's own address can be judged anyway.
+        unresolved = [VIP(key) for key in dict.fromkeys(name.vip for name in state.host_names) if key in state.unknown]
+        vips = [*state.vips, *unresolved]
+        claims = claims_of(source.name, vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ())
         invalid = [str(problem) for problem in state.problems if not problem.reason.startswith(_NO_MISTAKES)]
         ignored = [str(problem) for problem in state.problems if problem.reason.startswith(_NO_MISTAKES)]
         mistakes += _remarks(index, [*invalid, *map(explain_refusal, policy.judge(claims, hosts).refusals)])

@@ -227,7 +227,7 @@ def make_interfaces(request: Request, host: Host, loop: Loop) -> Interfaces:
     floating = optional_parts.connect_floating(host.lans, status, loop.setup)
     commands = Commands(runner, floating)
     pushes = SavedPushes(config.node.state_directory, runner, commands, host.unsaved.save)
-    status.reporters += [host.unsaved.problems, pushes.problems]
+    status.reporters += [host.unsaved.problems, pushes.problems, configurator.saved_addresses.problems]
     parts = Parts(runner, status, commands, configurator, Waits(runner, status, commands), pushes)
     return Interfaces(parts, connections, notices, common, floating)
 
@@ -237,6 +237,7 @@ async def start(
 ) -> Node:
     """Start the control loop and the tasks beside it, and return the running node."""
     parts = interfaces.parts
+    await trio.to_thread.run_sync(parts.configurator.saved_addresses.load)
     if not request.is_program:  # a program sets its VIPs itself in every run
         await parts.pushes.restore()
         stack.push_async_callback(_empty_if_left, parts.pushes, cluster)
@@ -260,6 +261,7 @@ def _start_loop(nursery: trio.Nursery, parts: Parts, fake: FakeChecks | None, *,
         fake.attach(parts.runner)
         nursery.start_soon(fake.follow, parts.runner)
     nursery.start_soon(parts.configurator.share_sources)
+    nursery.start_soon(parts.configurator.saved_addresses.run)
     if is_program:
         nursery.start_soon(_begin_without_vips, parts.runner, parts.commands)
     else:

@@ -35,20 +35,16 @@ _SILENT: Final = "the name server does not answer"
 
 
 class Answer(NamedTuple):
-    """The last addresses that a name had, and why its latest lookup failed, if it did."""
+    """The last addresses that a name had, why its latest lookup failed, and whether its first lookup is still running."""
 
     addresses: tuple[str, ...] = ()
     failure: str = ""
-
-    @property
-    def is_pending(self) -> bool:
-        """Whether its first lookup is still running."""
-        return not self.addresses and not self.failure
+    is_pending: bool = False
 
 
 @dataclass(slots=True)
 class _Name:
-    answer: Answer = Answer()  # noqa: RUF009 - immutable
+    answer: Answer
     chosen: str | None = None
     due: float = -inf
     """When to look it up. It is infinite during a lookup."""
@@ -73,9 +69,10 @@ class HostAddresses:
         self.failures = 0
         self.several = 0
 
-    def want(self, names: Iterable[str]) -> None:
-        """Set the names to keep, and forget all others."""
-        self._names = {name: self._names.get(name) or _Name() for name in sorted(set(names))[:_NAMES_MAX]}
+    def want(self, names: Iterable[str], saved: Callable[[str], tuple[str, ...]] = lambda _name: ()) -> None:
+        """Set the names to keep, and forget all others. A new name begins with the addresses that ``saved`` returns."""
+        wanted = sorted(set(names))[:_NAMES_MAX]
+        self._names = {name: self._names.get(name) or _Name(Answer(saved(name), is_pending=True)) for name in wanted}
         self._news.set()
 
     def answer(self, name: str) -> Answer:
@@ -132,7 +129,7 @@ class HostAddresses:
     async def _report_silence(self, known: _Name) -> None:
         await trio.sleep(_PATIENCE_SECONDS)
         if not known.answer.failure:
-            self._note(known, known.answer._replace(failure=_SILENT))
+            self._note(known, Answer(known.answer.addresses, _SILENT))
 
     def _note(self, known: _Name, answer: Answer) -> None:
         self._has_changed |= answer != known.answer

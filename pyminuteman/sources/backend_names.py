@@ -3,7 +3,8 @@
 1. Each address of the VIP's family becomes a backend. A VIP with a name has both families.
 2. If two entries lead to one backend, the one with the address counts, and else the first.
 3. A name at 127.0.1.1 is this host's own, as Debian's installer writes it into /etc/hosts.
-4. A name without an address is reported. :mod:`~pyminuteman.sources.stand_ins` keeps what worked before.
+4. A name without an address gives no backend, and is reported. If its VIP has no other backend, the VIP stays as it was.
+5. An edit that removes backends from a VIP waits for the first lookups of that VIP's new names, which may be the same servers.
 """
 
 from __future__ import annotations
@@ -41,26 +42,53 @@ class BackendNames:
 
     def __init__(self) -> None:
         self._known: dict[VIPKey, tuple[object, _Resolved]] = {}
+        self._served: Sequence[VIP] = ()
 
     def resolve(
         self, state: SourceState, named: Mapping[VIPKey, NamesOfVIP], answer: Callable[[str], Answer], own: Sequence[str]
     ) -> SourceState:
         """Add the backends of the names to a state that lacks them. ``own`` has this host's addresses, the best first."""
         before, self._known = self._known, {}
-        vips = list(state.vips)
+        if not named:
+            self._served = state.vips
+            return state
+        served = {vip.key: vip for vip in self._served}
+        vips: list[VIP] = []
+        unknown = set(state.unknown)
         names: list[BackendName] = []
         problems = set(state.problems)  # a name that many VIPs have is one problem
-        for at, vip in enumerate(vips):
+        for vip in state.vips:
             if vip.key not in named:
+                vips.append(vip)
                 continue
             inputs = vip, named[vip.key], [answer(backend.name) for backend in named[vip.key].backends], own
             known = before.get(vip.key)
             resolved = known[1] if known is not None and known[0] == inputs else _resolve(*inputs)
             self._known[vip.key] = inputs, resolved
-            vips[at] = resolved.vip
             names += resolved.names
             problems.update(resolved.problems)
-        return replace(state, vips=tuple(vips), problems=tuple(sorted(problems)), host_names=tuple(names))
+            chosen = _to_serve(resolved, served.get(vip.key))
+            if chosen is None:
+                unknown.add(vip.key)  # a node then keeps what it had before its restart, or what another host defines
+            else:
+                vips.append(chosen)
+        self._served = tuple(vips)
+        return replace(
+            state, vips=self._served, problems=tuple(sorted(problems)), unknown=frozenset(unknown), host_names=tuple(names)
+        )
+
+
+def _to_serve(resolved: _Resolved, served: VIP | None) -> VIP | None:
+    """Choose between a VIP's new backends and those that it has, by rules 4 and 5."""
+    if not resolved.vip.backends:
+        return served
+    if served is None:
+        return resolved.vip
+    if not any(name.is_pending and not name.backends for name in resolved.names):
+        return resolved.vip
+    if {backend.key for backend in served.backends} <= {backend.key for backend in resolved.vip.backends}:
+        return resolved.vip
+    return served
 
 
 def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Sequence[str]) -> _Resolved:
@@ -78,7 +106,8 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
             trouble = f"has no address that {vip.key} can use, only {answer.addresses[0]}"
         else:
             continue
-        reason = f"{UNRESOLVED} {name} {trouble}; the backends that it had or replaced stay in use. Try 'getent ahosts {name}'"
+        outcome = "it keeps its last addresses" if found else "it gives no backend, and a VIP without another stays as it was"
+        reason = f"{UNRESOLVED} {name} {trouble}; {outcome}. Try 'getent ahosts {name}'"
         problems.append(SourceProblem(listed.where, reason))
     return _Resolved(vip.with_backends(backends.values()), names, problems)
 

@@ -63,7 +63,7 @@ class SourceState:
     Attributes:
         vips: Sorted by key, without duplicates.
         problems: Skipped items, sorted by location.
-        unknown: VIPs with an invalid description and no last good one; nodes that serve them carry on. Contains None if the VIP
+        unknown: VIPs with no usable description and no last good one; nodes that serve them carry on. Contains None if the VIP
             cannot be identified: then no VIP that may belong to this source is removed.
         own_ports: This host's published ports as VIPs, while the container engine may not forward them. Local kernel only.
         rivals: Other principals' descriptions of VIPs in ``vips``, best first. A node uses one if its policy refuses the

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -31,7 +31,7 @@ from pyminuteman.plain.text import decode, key_with_line, lines_of, parse
 from pyminuteman.sources.backend_names import NamesOfVIP
 from pyminuteman.sources.base import LatestState, SourceError, SourceProblem, SourceState, SourceStatus, feeding
 from pyminuteman.sources.document import VIPS_MAX, keep_last_good, read_document
-from pyminuteman.sources.file_names import FileNames
+from pyminuteman.sources.file_names import FileNames, NameContext
 from pyminuteman.sources.inotify import Changes, DirectoryWatch
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.check_files import require_files
@@ -201,8 +201,8 @@ class FileSource:
         self._suffixes = frozenset(suffixes)
         self._contents: Mapping[str, _Content] = {}  # survives reopening the source
         self._last_directory: tuple[int, ...] = ()
-        self.member_addresses: Callable[[], Sequence[str]] = tuple
-        """Internal. A node sets this, so that the host's own name means the node's address."""
+        self.name_context = NameContext(str(self.path))
+        """Internal. A node puts its own addresses and its saved ones here."""
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
         return feeding(self._run)
@@ -211,7 +211,7 @@ class FileSource:
         def put(state: SourceState) -> None:
             self.status.counters["states"] += latest.put(state)
 
-        names = FileNames(put, self.member_addresses)
+        names = FileNames(put, self.name_context)
         async with open_background() as nursery:
             nursery.start_soon(names.run)
             await self._watch(names)

@@ -11,30 +11,46 @@ from pyminuteman._system.local_addresses import outward_addresses
 from pyminuteman.sources.address_cache import REFRESH_SECONDS, HostAddresses
 from pyminuteman.sources.backend_names import BackendNames, NamesOfVIP
 from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.saved_addresses import SavedAddresses
 from pyminuteman.vips.model import VIPKey
 
 _FIRST_ANSWERS_SECONDS: Final = 0.2
-"""A state waits this long for new names, so that a VIP usually begins with all its backends. No other wait is for a lookup."""
+"""A state waits this long for new names, so that a VIP usually begins with all its backends."""
+
+
+class NameContext:
+    """What the names of one source need beyond a single opening of it. A node or a command sets the first two.
+
+    Attributes:
+        member_addresses: Returns the addresses at which other nodes know this host.
+        saved: Has the addresses from before a restart.
+    """
+
+    def __init__(self, source: str) -> None:
+        self.member_addresses: Callable[[], Sequence[str]] = tuple
+        self.saved = SavedAddresses()
+        self.source = source
+        self.backends = BackendNames()
 
 
 class FileNames:
-    """The host names of one open source. ``member_addresses`` returns those at which other nodes know this host."""
+    """The host names of one open source."""
 
-    def __init__(self, put: Callable[[SourceState], None], member_addresses: Callable[[], Sequence[str]]) -> None:
+    def __init__(self, put: Callable[[SourceState], None], context: NameContext) -> None:
         self._put = put
-        self._member_addresses = member_addresses
+        self._context = context
         self._hosts = HostAddresses()
-        self._backends = BackendNames()
         self._listed = SourceState()
         self._named: Mapping[VIPKey, NamesOfVIP] = {}
+        self._names: set[str] = set()
         self._wait = trio.CancelScope()
 
     def take(self, listed: SourceState, named: Mapping[VIPKey, NamesOfVIP]) -> None:
         """Take what the files say: a state without the backends that have names, and those."""
         self._listed, self._named = listed, named
-        names = {backend.name for of_vip in named.values() for backend in of_vip.backends}
-        self._hosts.want(names)
-        if any(self._hosts.answer(name).is_pending for name in names):
+        self._names = {backend.name for of_vip in named.values() for backend in of_vip.backends}
+        self._hosts.want(self._names, self._context.saved.last)
+        if any(self._hosts.answer(name).is_pending for name in self._names):
             self._wait.deadline = min(self._wait.deadline, trio.current_time() + _FIRST_ANSWERS_SECONDS)
         else:
             self._hand_on()
@@ -54,8 +70,8 @@ class FileNames:
         self._wait.cancel()
 
     def _hand_on(self) -> None:
-        state = self._listed
-        if self._named:
-            own = (*self._member_addresses(), *outward_addresses())
-            state = self._backends.resolve(state, self._named, self._hosts.answer, own)
-        self._put(state)
+        context = self._context
+        addresses = {name: found for name in self._names if (found := self._hosts.answer(name).addresses)}
+        context.saved.remember(context.source, addresses, is_complete=not self._listed.unknown)
+        own = (*context.member_addresses(), *outward_addresses()) if self._named else ()
+        self._put(context.backends.resolve(self._listed, self._named, self._hosts.answer, own))

@@ -293,8 +293,18 @@ class DesiredTable:
         return min(self._slow_starts.due.values(), default=inf)
 
     def set_unknown(self, keys: Iterable[VIPKey | None]) -> None:
-        """Set :attr:`DesiredState.unknown`. A named VIP may be at any address."""
-        self._unknown = frozenset(_service_key(key) for key in keys)
+        """Set :attr:`DesiredState.unknown`. A named VIP is taken to be at the addresses that it would get now."""
+        listed = set(keys)
+        vips = [key for key in listed if key is not None]
+        names = [key.host for key in vips if isinstance(key.host, VIPName)]
+        for name in names:
+            self._book.add(name)
+        services: set[ServiceKey | None] = {service for key in vips for service in self.service_keys(key)}
+        for name in names:
+            self._book.remove(name)  # other nodes do not know it, and all must give out the same addresses
+        if None in listed:
+            services.add(None)
+        self._unknown = frozenset(services)
 
     def set_removed(self, *, dead: frozenset[BackendKey], dismissed: frozenset[BackendKey]) -> None:
         """Set :attr:`DesiredState.dead` and :attr:`DesiredState.dismissed`."""
@@ -557,10 +567,6 @@ def _drop(index: dict[K, set[VIPKey]], at: K, key: VIPKey) -> None:
         keys.discard(key)
         if not keys:
             del index[at]
-
-
-def _service_key(key: VIPKey | None) -> ServiceKey | None:
-    return None if key is None or isinstance(key.host, VIPName) else ServiceKey(key.protocol, key.host, key.port)
 
 
 def _sort_key(key: VIPKey) -> tuple[int, bool, tuple[str, ...], int]:

@@ -65,7 +65,8 @@ class Console:
 
 
 @pytest.fixture
-def cli(tmp_path: Path) -> Console:
+def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Console:
+    monkeypatch.setattr("pyminuteman.cli.vips.apply._SAVED_ADDRESSES", tmp_path / ".host-names.json")
     return Console(tmp_path)
 
 

@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from pyminuteman.cli.root import root
+from tests.sources.support import Resolver
 
 VIP = '[[vip]]\nlisten = "tcp://{}:80"\nbackend = [{{ address = "{}", port = 80 }}]\n'
 
@@ -47,6 +48,16 @@ def test_a_mistake_in_a_vip_file_fails_the_check(tmp_path, vips, words):
     done = check(tmp_path, vips, code=78)
     assert words in done.stderr
     assert "its VIP files have mistakes" in done.stdout
+
+
+@pytest.mark.parametrize(("address", "code"), [("11.0.0.1", 0), ("10.200.0.1", 78)])
+def test_a_name_that_does_not_resolve_is_a_warning_and_hides_no_mistake(tmp_path, monkeypatch, address, code):
+    Resolver(monkeypatch, {})
+    (tmp_path / "web.toml").write_text(VIP.format(address, "typo"))
+    config = tmp_path / ".config.toml"
+    config.write_text(f'node.bind = "127.0.0.1"\n[[source]]\nname = "files"\nplace = "file:{tmp_path}"\n')
+    done = CliRunner().invoke(root, ["check-config", "--config", str(config)])
+    assert (done.exit_code, "typo cannot be looked up" in done.stderr) == (code, True)
 
 
 def test_a_mistake_fails_the_check_with_json_too(tmp_path):

@@ -176,17 +176,17 @@ def test_no_request_fails_when_a_name_moves_and_its_name_server_stops(cluster: D
         name_server.stop()
         cluster.wait_until(lambda: is_name_reported(cluster), "the status reports the failed lookup", LOOKUP_SECONDS)
 
-        # The backend would also stay if the owner said nothing. A second VIP proves that the owner has published again.
+        # The backend would also stay if the owner said nothing. The new weight proves that the owner has its address.
         cluster.signal(OWNER, signal.SIGTERM)
         assert cluster.wait_ended(OWNER) == 0
-        cluster.say(OWNER, f'{document}[[vip]]\nlisten = "tcp://{VIP}:81"\nbackend = ["{cluster.address(OWNER)}"]\n')
+        cluster.say(OWNER, document.replace(f'"{NAME}:{PORT}"', f'{{ address = "{NAME}", port = {PORT}, weight = 3 }}'))
         cluster.start([OWNER])
         for node in (OWNER, CLIENT):
-            until(lambda node=node: cluster.address(OWNER) in weights(cluster, node), f"n{node} has the second VIP")
+            until(lambda node=node: weights(cluster, node).get(new) == 3, f"n{node} has the new weight")
         cluster.wait_until(lambda: is_name_reported(cluster), "the restarted daemon reports the failed lookup")
         enough = outcomes[new] + 120  # these take longer than the 5 s after which a failed lookup is repeated
         until(lambda: outcomes[new] >= enough, lambda: str(outcomes))
-        assert weights(cluster, OWNER)[new] == weights(cluster, CLIENT)[new] == 1
+        assert weights(cluster, OWNER)[new] == weights(cluster, CLIENT)[new] == 3
 
     assert outcomes.keys() == {old, new}, outcomes
     assert outcomes[old] == answered_by_old
@@ -212,4 +212,7 @@ def test_apply_finds_the_own_address_and_keeps_a_backend_whose_name_fails(tmp_pa
     done = apply()
     assert ipvsadm("-Sn") == table, done.stderr
     assert NAME in done.stderr
-    assert f"keeps 10.1.0.8:{PORT}" in done.stderr
+
+    path.write_text(path.read_text().replace(f'"{OWN_NAME}", ', ""))
+    done = apply()
+    assert ipvsadm("-Sn") == f"-A -t {VIP}:80 -s wlc\n-a -t {VIP}:80 -r 10.1.0.8:{PORT} -m -w 1\n", done.stderr

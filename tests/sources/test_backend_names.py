@@ -16,7 +16,6 @@ from pyminuteman.sources.address_cache import Answer
 from pyminuteman.sources.backend_names import BackendNames
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.sources.file import FileSource, read_text_as
-from pyminuteman.sources.stand_ins import StandIns
 from pyminuteman.vips.model import Backend, BackendKey
 from tests.api.double import observation
 from tests.controller.test_controller import SERVICE, Node, claimed
@@ -29,7 +28,7 @@ ANSWERS = {
     "b": Answer(("10.9.0.3",)),
     "six": Answer(("fd00::6",)),
     "me": Answer(("127.0.1.1",)),
-    "slow": Answer(),
+    "slow": Answer(is_pending=True),
 }
 
 
@@ -85,39 +84,56 @@ def test_the_status_names_each_name_that_fails():
     assert "more host names fail" in status_of(state_of(*(f"typo{at}" for at in range(100))))[-1]
 
 
-def test_a_name_without_an_address_keeps_only_what_it_has_replaced():
-    stand_ins = StandIns()
-    for backends, expected in (
+def check_edits(*steps):
+    names = BackendNames()
+    for backends, expected in steps:
+        assert addresses(state_of(*backends, names=names)) == [f"10.9.0.{host}" for host in expected], backends
+
+
+def test_a_name_without_an_address_costs_only_its_own_backend():
+    check_edits(
         (["10.9.0.7", "10.9.0.8", "10.9.0.9"], "789"),
-        (["typo", "10.9.0.8", "10.9.0.9"], "789"),
-        (["typo", "10.9.0.9"], "79"),
-        (["tyop", "10.9.0.9"], "79"),
-        (["tyop", "slow"], "79"),
-        (["b", "slow"], "39"),
-        (["b"], "3"),
-    ):
-        served = stand_ins.follow(state_of(*backends), lambda _vip: ())
-        assert addresses(served) == [f"10.9.0.{host}" for host in expected], backends
-    stand_ins.follow(state_of("typo"), lambda _vip: ())
-    assert list(stand_ins.kept().values()) == [[BackendKey("10.9.0.3", 80)]]
+        (["typo", "10.9.0.8", "10.9.0.9"], "89"),
+        (["typo", "10.9.0.9"], "9"),
+        (["typo", "b"], "3"),
+    )
 
 
-def test_a_node_that_starts_before_the_name_server_keeps_its_backends():
-    node = Node(own=claimed(Backend("10.9.0.1", 80), Backend("10.9.0.4", 80)))
+def test_a_vip_that_its_names_would_leave_without_a_backend_stays_as_it_was():
+    check_edits((["10.9.0.7"], "7"), (["typo"], "7"), (["tyop", "six", "slow"], "7"), (["b"], "3"), ([], ""))
+
+
+def test_only_an_edit_that_removes_backends_waits_for_a_first_lookup():
+    check_edits(
+        (["slow", "10.9.0.7"], "7"),
+        (["slow", "10.9.0.7", "10.9.0.8"], "78"),
+        (["slow", "10.9.0.8"], "78"),
+        (["typo", "10.9.0.8"], "8"),
+    )
+
+
+def test_a_name_with_saved_addresses_delays_no_edit():
+    names, saved = BackendNames(), ANSWERS["b"]._replace(is_pending=True)
+    state_of("b", "10.9.0.7", names=names, b=saved)
+    assert addresses(state_of("b", names=names, b=saved)) == ["10.9.0.3"]
+
+
+def test_a_restarted_node_keeps_a_vip_until_one_of_its_names_has_an_address():
+    node = Node(own=claimed(Backend("10.9.0.4", 80)))
     node.begin()
-    for answer, expected in ((Answer(), "10.9.0.4"), (FAILED, "10.9.0.4"), (ANSWERS["b"], "10.9.0.3")):
-        state = state_of("10.9.0.1", "b", b=answer)
+    for answer, expected in ((ANSWERS["slow"], "10.9.0.4"), (FAILED, "10.9.0.4"), (ANSWERS["b"], "10.9.0.3")):
+        state = state_of("b", b=answer)
         file = SourceSnapshot("file", state, is_file=True)
         node.say(file)
-        assert node.weights(file) == {"10.9.0.1": 1, expected: 1}
+        assert node.weights(file) == {expected: 1}
     assert ["->", "10.9.0.3:80", "1", "b"] in [line.split() for line in format_vips(node.look(file), state.host_names)]
 
 
-def test_without_stored_claims_the_kernel_tells_what_worked():
+def test_without_stored_claims_such_a_vip_stays_in_the_kernel():
     node, file = Node(), SourceSnapshot("file", state_of("typo"), "none", is_file=True)
-    node.begin({SERVICE: {BackendKey("10.9.0.4", 80): 2, BackendKey("10.9.0.5", 80): 0}})
+    node.begin({SERVICE: {BackendKey("10.9.0.4", 80): 2}})
     node.say(file)
-    assert node.weights(file) == {"10.9.0.4": 2, "10.9.0.5": 0}
+    assert node.look(file).unknown == {SERVICE}
 
 
 def test_a_vip_without_any_address_is_not_claimed_and_takes_nothing_from_another_host():

@@ -66,7 +66,7 @@ async def test_a_slow_lookup_is_reported_and_its_answer_still_counts(monkeypatch
     hosts, found = HostAddresses(), Answer(("10.0.0.1",))
     hosts.want(["slow", "quick"])
     async with running(lambda: hosts.keep_fresh(list)):
-        for seconds, slow in ((1, Answer()), (7, Answer((), "the name server does not answer")), (8, found)):
+        for seconds, slow in ((1, Answer(is_pending=True)), (7, Answer((), "the name server does not answer")), (8, found)):
             await trio.sleep(seconds)
             assert (hosts.answer("slow"), hosts.answer("quick")) == (slow, found)
 

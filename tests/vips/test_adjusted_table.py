@@ -66,10 +66,10 @@ def test_a_hashing_scheduler_gets_its_fallback_while_a_backend_has_weight_0(sche
         assert bool(service.flags & ServiceFlags.SH_FALLBACK) is expected
 
 
-def test_an_unknown_vip_protects_its_own_service_and_an_unknown_name_protects_all() -> None:
-    table, services = table_of(), (ServiceKey.tcp("11.0.0.1", 80), ServiceKey.tcp("11.0.0.1", 81))
+def test_an_unknown_vip_protects_only_its_own_services_unless_it_cannot_be_identified() -> None:
     named = VIPKey.tcp(VIPName("/web", "marathon"), 80)
-    for unknown, expected in (([WEB], [True, False]), ([named], [True, True]), ([], [False, False]), ([None], [True, True])):
+    table, services = table_of(), (ServiceKey.tcp("11.0.0.1", 80), table_of(VIP(named, (A,))).service_keys(named)[0])
+    for unknown, expected in (([WEB], [True, False]), ([named], [False, True]), ([], [False, False]), ([None], [True, True])):
         table.set_unknown(unknown)
         assert list(map(table.refresh(lambda _: Reach.UP).may_want, services)) == expected
 

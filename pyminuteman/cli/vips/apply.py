@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from random import Random
 from typing import Final
 
@@ -27,16 +27,16 @@ from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_effect
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.host.masquerading import found_masquerading
-from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, NoSuchService, Scope, Snapshot
+from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Scope, Snapshot
 from pyminuteman.ipvs.shrinkage import shrinkage
 from pyminuteman.sources.base import Source
-from pyminuteman.sources.stand_ins import backends_in
-from pyminuteman.vips.claims import Claim
+from pyminuteman.sources.saved_addresses import SavedAddresses
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
-from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 _KEPT_SHOWN: Final = 10
+_SAVED_ADDRESSES: Final = Path("/run/minuteman-host-names.json")
+"""It lasts until a reboot, like the table whose backends it keeps."""
 
 _HELP: Final = f"""{options.examples("minuteman vips apply --source file:web.toml --watch --check syn")}
 \b
@@ -114,7 +114,9 @@ def apply_command(
         raise click.UsageError("--check-interval requires --check")
     table = DesiredTable(own_addresses=addresses or outward_addresses())
     table.masquerading = found_masquerading(application.netns)
-    source_set = SourceSet(factories, table.set_unknown, partial(_in_kernel, application), addresses)
+    saved = SavedAddresses(_SAVED_ADDRESSES)
+    saved.load()
+    source_set = SourceSet(factories, table.set_unknown, saved, addresses)
     scope = parse_scope(scope_words) if scope_words else None
     if watch:
         from pyminuteman.cli.vips.watch import WatchCommand  # noqa: PLC0415 - imports the daemon's control loop
@@ -132,24 +134,27 @@ def apply_command(
             health=_health(check, check_interval),
         )
         return trio.run(command.run)
-    trio.run(first_states, source_set, timeout)
+    once = partial(_once, application, given=scope, max_loss_percent=max_loss_percent, drain_seconds=drain_seconds, yes=yes)
+
+    def apply_the_others() -> None:
+        pending = source_set.pending_names()
+        slow = {name.vip for name in pending if not name.backends}  # the others have their saved addresses
+        table.set_unknown(source_set.unknown() | slow)
+        table.replace([claim for claim in source_set.claims() if claim.vip.key not in slow])
+        err(f"still looking up {abbreviate(sorted({name.name for name in pending}))}")
+        once(table.refresh(everywhere_up), dry_run=False, form=form, is_last=False)
+
+    is_one_plan = dry_run or form == "json"  # their output is one document
+    trio.run(first_states, source_set, timeout, None if is_one_plan else apply_the_others)
+    if not dry_run:
+        trio.run(saved.save)
+        source_set.report_problems()
+    table.set_unknown(source_set.unknown())
     table.replace(source_set.claims())
     state = table.refresh(everywhere_up)
-    err([*source_set.stand_ins(), *remarks(state), *without_effect(state, is_watching=False)])
-    code = _once(application, state, scope, max_loss_percent, drain_seconds, dry_run=dry_run, yes=yes, form=form)
+    err([*remarks(state), *without_effect(state, is_watching=False)])
+    code = once(state, dry_run=dry_run, form=form, is_last=True)
     return code if source_set.is_valid else code or exit_codes.PARTIAL
-
-
-def _in_kernel(application: Application, vip: VIPKey) -> list[Backend]:
-    """The backends that an earlier run has given to a VIP."""
-    desired = DesiredTable()
-    desired.put(vip, [Claim(VIP(vip))])  # which gives a name its addresses
-    weights: dict[BackendKey, int] = {}
-    with application.table() as table:
-        for key in desired.service_keys(vip):
-            with suppress(NoSuchService):
-                weights |= {BackendKey(row.address, row.port): row.weight for row in table[key]}
-    return backends_in(weights)
 
 
 def _health(check: HealthCheck | None, interval_seconds: float | None) -> SourceHealthConfig:
@@ -171,7 +176,9 @@ def _once(
     dry_run: bool,
     yes: bool,
     form: str,
+    is_last: bool,
 ) -> int:
+    """Apply one plan. Questions and waits are left to the last plan of a run, which also repeats what has failed."""
     services, outside = in_scope(state, given)
     drains = {
         service.key: resolution.vip.settings.drain_seconds
@@ -186,6 +193,8 @@ def _once(
         kept = [key for key in undesired if state.may_want(key)]
         gone = [key for key in undesired if not state.may_want(key)]
         loss = shrinkage(snapshot, Snapshot.of(services), scope - Scope.services(kept))
+        if loss.exceeds(max_loss_percent) and not is_last and not yes:
+            return exit_codes.PARTIAL
         open_table = partial(
             IPVSTable, scope=confirmed_scope(services, gone), backend=backend, drain=policy, clock=application.clock
         )
@@ -209,6 +218,6 @@ def _once(
             return table.converge(services, progress=progress)
 
         done, report = apply_and_report(application, plan, action, form=form)
-        if done == exit_codes.OK and report is not None and report.draining:
+        if is_last and done == exit_codes.OK and report is not None and report.draining:
             done = wait_until_drained(application, table, services, report)
         return done or code

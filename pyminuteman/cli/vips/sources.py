@@ -9,14 +9,13 @@ from typing import Final
 import trio
 
 from pyminuteman._util.nurseries import bare_errors
-from pyminuteman._util.strings import abbreviate
 from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.backend_names import UNRESOLVED
-from pyminuteman.sources.base import Source, SourceError, SourceProblem, SourceState, awaits_lookups
+from pyminuteman.sources.base import BackendName, Source, SourceError, SourceProblem, SourceState
 from pyminuteman.sources.document import keep_last_good
 from pyminuteman.sources.file import FileSource
-from pyminuteman.sources.stand_ins import Earlier, StandIns
+from pyminuteman.sources.saved_addresses import SavedAddresses
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Reach
@@ -25,6 +24,8 @@ _POLL_SECONDS: Final = 0.25
 """Interval for polling the sources' status; VIP changes arrive without polling."""
 _REOPEN_SECONDS: Final = 1.0
 """Delay before reopening a source whose stream ended unexpectedly."""
+_SLOW_SECONDS: Final = 0.5
+"""A working name server answers sooner, and the C library waits 5 s for one that does not."""
 
 
 def everywhere_up(_agent: str) -> Reach:
@@ -41,7 +42,7 @@ class SourceSet:
         factories: Create the sources, at the start and on :meth:`retry`.
         on_unknown: Called on each new state with the VIPs that sources may want besides :meth:`claims`; see
             :meth:`pyminuteman.vips.desired.DesiredTable.set_unknown`.
-        earlier: If the VIPs are to be served, this gives the backends to keep while a host name has no address.
+        saved: The addresses that host names had in an earlier run. The caller loads and saves them.
         own_addresses: What this host's own name means in a file.
     """
 
@@ -49,12 +50,12 @@ class SourceSet:
         self,
         factories: Sequence[Callable[[], Source]],
         on_unknown: Callable[[frozenset[VIPKey | None]], object] | None = None,
-        earlier: Earlier | None = None,
+        saved: SavedAddresses | None = None,
         own_addresses: Sequence[str] = (),
     ) -> None:
         self._own_addresses = own_addresses
-        self._earlier = earlier
-        self._stand_ins = [StandIns() for _ in factories]
+        self.saved = saved or SavedAddresses()
+        self._not_saved = ""
         self._factories = factories
         self._on_unknown = on_unknown
         self.sources = [factory() for factory in factories]
@@ -72,7 +73,7 @@ class SourceSet:
     @property
     def is_settled(self) -> bool:
         """Whether, besides, the first lookup of every host name has ended."""
-        return self.is_complete and not any(map(awaits_lookups, self.states))
+        return self.is_complete and not self.pending_names()
 
     @property
     def is_valid(self) -> bool:
@@ -85,10 +86,13 @@ class SourceSet:
         pairs = zip(self.sources, self.states, strict=True)
         return [Claim(vip, source.name) for source, state in pairs if state is not None for vip in state.vips]
 
-    def stand_ins(self) -> list[str]:
-        """A line for each VIP that keeps backends which its file does not list."""
-        kept = (pair for stand_ins in self._stand_ins for pair in stand_ins.kept().items())
-        return [f"{vip} keeps {abbreviate(backends)} until its host names resolve or are deleted" for vip, backends in kept]
+    def pending_names(self) -> list[BackendName]:
+        """The host names whose first lookup is still running."""
+        return [name for state in self.states if state is not None for name in state.host_names if name.is_pending]
+
+    def unknown(self) -> frozenset[VIPKey | None]:
+        """The VIPs that the sources may want besides :meth:`claims`."""
+        return frozenset().union(*(state.unknown for state in self.states if state is not None))
 
     def retry(self) -> None:
         """Reopen failing sources now, rereading their credentials.
@@ -124,15 +128,16 @@ class SourceSet:
         while True:
             source = self.sources[at]
             if isinstance(source, FileSource):
-                source.member_addresses = lambda: self._own_addresses
+                source.name_context.member_addresses = lambda: self._own_addresses
+                source.name_context.saved = self.saved
             with self._scopes[at] as scope:
                 async with source.states() as states:
                     async for state in states:
                         last = self.states[at]  # a recreated source has forgotten it
                         vips = keep_last_good(state.vips, state.unknown, () if last is None else last.vips)
-                        self.states[at] = self._with_stand_ins(at, replace(state, vips=vips))
+                        self.states[at] = replace(state, vips=vips)
                         if self._on_unknown is not None:
-                            self._on_unknown(frozenset().union(*(other.unknown for other in self.states if other is not None)))
+                            self._on_unknown(self.unknown())
                         self.wake()
             if not scope.cancelled_caught:
                 await trio.sleep(_REOPEN_SECONDS)
@@ -141,9 +146,6 @@ class SourceSet:
                 self.sources[at] = self._factories[at]()
             except MinutemanError as error:
                 err(f"{self.sources[at].name}: {error}; keeping its previous settings")
-
-    def _with_stand_ins(self, at: int, state: SourceState) -> SourceState:
-        return state if self._earlier is None else self._stand_ins[at].follow(state, self._earlier)
 
     def report_problems(self) -> None:
         """Print new failures, recoveries and skipped entries to standard error."""
@@ -160,6 +162,9 @@ class SourceSet:
                     outcome = "" if problem.reason.startswith(UNRESOLVED) else "left out: "
                     err(f"{source.name}: {outcome}{problem}")
             self._problems[at] = problems
+        if self.saved.problem and not self._not_saved:
+            err(self.saved.problem)
+        self._not_saved = self.saved.problem
 
     def timeout_error(self, seconds: float) -> SourceError:
         pairs = zip(self.sources, self.states, strict=True)
@@ -167,21 +172,32 @@ class SourceSet:
         return SourceError("\n  ".join([f"no complete state within {seconds:g} s, so nothing was done:", *lines]))
 
 
-async def first_states(source_set: SourceSet, seconds: float) -> None:
-    """Read until every source has had a complete state.
+async def first_states(source_set: SourceSet, seconds: float, if_slow: Callable[[], object] | None = None) -> None:
+    """Read until every source has had a complete state, and the first lookups of its host names have ended.
+
+    ``if_slow`` is called once if only slow lookups are left. It may block, because they run in threads.
 
     Raises:
         SourceError: Timed out; the message has each source's reason.
     """
     end = trio.current_time() + seconds
+
+    async def wait_until(is_done: Callable[[], bool], deadline: float) -> None:
+        while not is_done() and trio.current_time() < deadline:
+            await source_set.wait_for_change(deadline - trio.current_time())
+
     with bare_errors():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(source_set.run)
-            while not source_set.is_settled and trio.current_time() < end:
-                await source_set.wait_for_change(end - trio.current_time())
+            await wait_until(lambda: source_set.is_complete, end)
+            if if_slow is not None and source_set.is_complete:
+                await wait_until(lambda: source_set.is_settled, min(end, trio.current_time() + _SLOW_SECONDS))
+                if not source_set.is_settled:
+                    if_slow()
+            await wait_until(lambda: source_set.is_settled, end)
             nursery.cancel_scope.cancel()
     source_set.report_problems()
     if not source_set.is_complete:
         raise source_set.timeout_error(seconds)
-    pending = {one.name for state in source_set.states if state is not None for one in state.host_names if one.is_pending}
+    pending = {one.name for one in source_set.pending_names()}
     err([f"{UNRESOLVED} {name} has not resolved within {seconds:g} s" for name in sorted(pending)])

@@ -136,6 +136,7 @@ class WatchCommand:
             async with open_monitor(dice=self.rng) as monitor, trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, reconciler, nursery.cancel_scope)
                 nursery.start_soon(self.source_set.run)
+                nursery.start_soon(self.source_set.saved.run)
                 nursery.start_soon(self._watch_health, monitor)
                 nursery.start_soon(self._report_void_checks, monitor)
                 nursery.start_soon(reconciler.run)
