@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from pyminuteman._util.strings import counted
+from pyminuteman._util.strings import UNRESOLVED, counted
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.columns import Plain, aligned
 from pyminuteman.cli.daemon_api import ask, socket_option
@@ -103,7 +103,9 @@ def _tables(status: Plain, now: datetime) -> Iterator[str]:
     yield "sources:" if sources else "sources: none"
     yield from (f"  {line}" for line in aligned(sources))
     for source in status["sources"]:
-        yield from (f"  {source['name']}: left out: {problem['where']}: {problem['reason']}" for problem in source["problems"])
+        for problem in source["problems"]:
+            if not problem["reason"].startswith(UNRESOLVED):  # those stand among the node's problems
+                yield f"  {source['name']}: left out: {problem['where']}: {problem['reason']}"
     kernels = [
         (
             kernel["namespace"] or "this host",

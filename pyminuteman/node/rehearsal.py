@@ -7,13 +7,13 @@ from typing import Final
 
 import trio
 
+from pyminuteman._util.strings import UNRESOLVED
 from pyminuteman.api.problems.vips import explain_refusal
 from pyminuteman.api.problems.wording import LISTED_MAX
 from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.node import composition as make
-from pyminuteman.sources.backend_names import UNRESOLVED
 from pyminuteman.sources.base import Source, SourceState, awaits_lookups
 from pyminuteman.sources.file import IGNORED
 from pyminuteman.vips.check_files import closed_to_service

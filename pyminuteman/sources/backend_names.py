@@ -13,14 +13,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from pyminuteman._util.strings import UNRESOLVED
 from pyminuteman.sources.address_cache import Answer
 from pyminuteman.sources.backend_rows import NamedBackend
 from pyminuteman.sources.base import BackendName, SourceProblem, SourceState
 from pyminuteman.vips.model import VIP, VIPKey
 from pyminuteman.vips.policy import forbidden_kind
 
-UNRESOLVED: Final = "the host name"
-"""The problem of a failed lookup begins with this. It is no mistake in the file."""
 _OWN_NAME_AT: Final = "127.0.1.1"
 
 
@@ -106,7 +105,9 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
             trouble = f"has no address that {vip.key} can use, only {answer.addresses[0]}"
         else:
             continue
-        outcome = "it keeps its last addresses" if found else "it gives no backend, and a VIP without another stays as it was"
+        outcome = "it keeps its last addresses"
+        if not found:
+            outcome = "it gives no backend, and a VIP that has no other backend stays as it was"
         reason = f"{UNRESOLVED} {name} {trouble}; {outcome}. Try 'getent ahosts {name}'"
         problems.append(SourceProblem(listed.where, reason))
     return _Resolved(vip.with_backends(backends.values()), names, problems)

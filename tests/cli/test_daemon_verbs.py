@@ -77,6 +77,13 @@ def test_status_shows_problems_and_components(verb: Any) -> None:
     assert json.loads(verb("status", "-o", "json").stdout)["node"]["name"] == "one"
 
 
+def test_status_does_not_say_that_a_failing_host_name_is_left_out(verb: Any) -> None:
+    status = json.loads(verb("status", "-o", "json").stdout)
+    status["sources"][0]["problems"].append({"where": "web.toml", "reason": "the host name db cannot be looked up"})
+    left_out = [line for line in status_lines(status, datetime.now(UTC)) if "left out: " in line]
+    assert left_out == ["  web: left out: web.toml: line 3: no address"]
+
+
 def test_status_on_a_terminal_says_how_to_open_the_web_page(running: Running) -> None:
     ours, theirs = os.openpty()
     with os.fdopen(ours, "rb") as terminal:

@@ -6,13 +6,12 @@ import shlex
 from collections.abc import Sequence
 from typing import Final
 
-from pyminuteman._util.strings import abbreviate, counted
+from pyminuteman._util.strings import UNRESOLVED, abbreviate, counted
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
 from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status.snapshot import Observation, RunnerStatus
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
-from pyminuteman.sources.backend_names import UNRESOLVED
 
 KERNEL_STATES: Final = ("waiting", "running", "held", "failing")
 

@@ -9,9 +9,9 @@ from typing import Final
 import trio
 
 from pyminuteman._util.nurseries import bare_errors
+from pyminuteman._util.strings import UNRESOLVED
 from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
-from pyminuteman.sources.backend_names import UNRESOLVED
 from pyminuteman.sources.base import BackendName, Source, SourceError, SourceProblem, SourceState
 from pyminuteman.sources.document import keep_last_good
 from pyminuteman.sources.file import FileSource
