@@ -133,15 +133,11 @@ def markdown(data: Mapping[str, Any]) -> str:
 
 def said(data: Mapping[str, Any]) -> list[str]:
     """What went wrong on the way, if anything did."""
-    found = []
+    sources: dict[str, set[str]] = {}
     for one in (*data["kernel"]["runs"], *data["here"]["runs"]):
-        if one["said"]:
-            run = one["run"]
-            found.append(
-                f"In the run of {run['source']} with {run['backends']:,} backends, the program printed: "
-                f"`{'`, `'.join(one['said'])}`"
-            )
-    return found
+        for line in one["said"]:
+            sources.setdefault(line, set()).add(one["run"]["source"])
+    return [f"In runs of {', '.join(sorted(names))}, the program printed: `{line}`" for line, names in sources.items()]
 
 
 def about(data: Mapping[str, Any]) -> str:

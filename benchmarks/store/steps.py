@@ -31,7 +31,7 @@ from benchmarks.machine import machine, measured_on  # noqa: E402
 from benchmarks.store.large_node import EACH, LargeNode, address  # noqa: E402
 from benchmarks.store.restart import member  # noqa: E402
 from benchmarks.store.workload import node_ids  # noqa: E402
-from benchmarks.tables import table, write_page  # noqa: E402
+from benchmarks.tables import number, table, write_page  # noqa: E402
 from pyminuteman.addresses import NodeId  # noqa: E402
 from pyminuteman.api import ApiOptions, open_api  # noqa: E402
 from pyminuteman.api.auth import GuardLimits  # noqa: E402
@@ -280,7 +280,7 @@ def markdown(sizes: dict[str, dict[str, Any]]) -> str:
     def cells(one: dict[str, Any]) -> list[str]:
         size = "-" if one["bytes"] is None else f"{one['bytes'] / 1e6:.2f}"
         spread = [f"{one[name]:.3g} ({one[f'{name}_worst']:.3g})" for name in ("step", "late")]
-        return [*spread, f"{one['cpu']:.3g}", size]
+        return [*spread, number(one["cpu"]), size]
 
     return table(heading, [[name, *(cell for found in sizes.values() for cell in cells(found[name]))] for name in first])
 
