@@ -42,7 +42,7 @@ contacts = ["10.0.0.1", "10.0.0.2"]
 key_file = "/etc/minuteman/cluster.key"
 
 [ipvs]
-managed = ["198.18.0.0/15"] # where VIPs may have their addresses
+managed = ["198.18.0.0/15", "fd01:c::/64"] # where VIPs may have their addresses
 
 [names]
 ipv4_range = "198.19.0.1-198.19.255.255" # the part of it for named VIPs

@@ -45,9 +45,9 @@ _POLL_MAX_MILLISECONDS: Final = 2**31 - 1  # poll(2) takes an int: 24 days
 def leave_command(application: Application, *, seconds: float, yes: bool, path: Path) -> int:
     """Remove this node from the cluster, and stop its daemon.
 
-    The other nodes at once remove the backends on its host, and the VIPs that only this node defines. The command names those
-    VIPs first, and on a terminal it asks. Use this to take a host out of service, not to reboot it. Under systemd, also run
-    'systemctl disable minuteman', or the daemon starts again at the next boot.
+    The other nodes send no new connections to the backends on its host, and delete the VIPs that only this node defines. The
+    command names those VIPs first, and on a terminal it asks. Use this to take a host out of service, not to reboot it. Under
+    systemd, also run 'systemctl disable minuteman', or the daemon starts again at the next boot.
 
     Floating addresses that this node holds move to another node, which cuts the open connections of outside clients.
     """
