@@ -8,9 +8,14 @@ import pytest
 
 from pyminuteman.cli import exit_codes
 from pyminuteman.sources import address_cache
-from tests.cli.test_vips import OLD, vips  # noqa: F401 - a fixture
+from tests.cli.test_vips import OLD, Vips
 from tests.sources.support import Resolver
 from tests.support.waiting import until_async
+
+
+@pytest.fixture
+def vips(cli):
+    return Vips(cli)
 
 
 @pytest.fixture
@@ -26,7 +31,7 @@ def backends(cli):
     return [line.split()[4] for line in cli.rules if line.startswith("-a")]
 
 
-def test_a_failing_name_keeps_its_addresses_and_blocks_no_removal(vips, cli, resolver):  # noqa: F811
+def test_a_failing_name_keeps_its_addresses_and_blocks_no_removal(vips, cli, resolver):
     vips("apply", web=vip(1, "web", "typo", "10.9.0.7"), expect=4)
     resolver.names.clear()
     done = vips("apply", web=vip(1, "web:81", "typo"), expect=4)
@@ -35,20 +40,20 @@ def test_a_failing_name_keeps_its_addresses_and_blocks_no_removal(vips, cli, res
 
 
 @pytest.mark.usefixtures("resolver")
-def test_a_dry_run_saves_nothing(vips, cli):  # noqa: F811
+def test_a_dry_run_saves_nothing(vips, cli):
     vips("apply", "--dry-run", web=vip(1, "web"))
     assert [path.name for path in cli.directory.iterdir()] == ["web.toml"]
 
 
 @pytest.mark.usefixtures("resolver")
-def test_a_run_that_cannot_save_says_so(vips, cli, monkeypatch):  # noqa: F811
+def test_a_run_that_cannot_save_says_so(vips, cli, monkeypatch):
     monkeypatch.setattr("pyminuteman.cli.vips.apply._SAVED_ADDRESSES", cli.directory / "missing" / "saved")
     assert "saved cannot be written" in vips("apply", web=vip(1, "web")).stderr
     assert backends(cli) == ["10.9.0.1:80"]
 
 
 @pytest.mark.usefixtures("resolver")
-def test_a_named_vip_without_any_address_stays_and_protects_no_other_service(vips, cli):  # noqa: F811
+def test_a_named_vip_without_any_address_stays_and_protects_no_other_service(vips, cli):
     named = '[[vip]]\nname = "db"\nport = 80\nbackend = ["{}"]\n'
     vips("apply", web=named.format("10.9.0.7"))
     cli.load(OLD)
@@ -56,7 +61,7 @@ def test_a_named_vip_without_any_address_stays_and_protects_no_other_service(vip
     assert backends(cli) == ["10.9.0.7:80"]
 
 
-def test_other_vips_do_not_wait_for_a_slow_name_and_its_own_vip_is_left_alone_meanwhile(vips, cli, monkeypatch):  # noqa: F811
+def test_other_vips_do_not_wait_for_a_slow_name_and_its_own_vip_is_left_alone_meanwhile(vips, cli, monkeypatch):
     meanwhile = []
 
     async def resolve(*_):
@@ -72,7 +77,16 @@ def test_other_vips_do_not_wait_for_a_slow_name_and_its_own_vip_is_left_alone_me
 
 
 @pytest.mark.usefixtures("resolver")
-def test_a_slow_name_lets_no_large_loss_pass_and_json_stays_one_document(vips, cli):  # noqa: F811
+def test_a_loss_that_is_small_in_the_whole_table_needs_no_confirmation_beside_a_slow_name(vips, cli):
+    others = [f"10.9.1.{host}" for host in range(1, 5)]
+    vips("apply", web=vip(1, "10.9.0.6", "10.9.0.7", "10.9.0.8") + vip(2, *others))
+    done = vips("apply", "--timeout", "2", web=vip(1, "10.9.0.6") + vip(2, "silent", *others), expect=4)
+    assert "still looking up silent" in done.stderr
+    assert sorted(backends(cli)) == [f"{address}:80" for address in ("10.9.0.6", *others)]
+
+
+@pytest.mark.usefixtures("resolver")
+def test_a_slow_name_lets_no_large_loss_pass_and_json_stays_one_document(vips, cli):
     vips("apply", web=vip(1, "10.9.0.6", "10.9.0.7", "10.9.0.8"))
     text = vip(1) + vip(2, "silent")
     refused = vips("apply", "--timeout", "2", web=text, expect=exit_codes.USAGE)
