@@ -17,6 +17,7 @@ from pyminuteman.cli.terminal import clean
 if TYPE_CHECKING:  # imported lazily: few commands touch the table
     from pyminuteman.ipvs import IPVSTable, TableBackend
 
+NOTHING_CHANGED = "nothing was changed"
 _SHOWN = 20
 
 
@@ -63,8 +64,10 @@ class Application:
             return sys.stdin.isatty() and sys.stderr.isatty()
         return self.interactive
 
-    def confirm(self, what: Sequence[str], question: str, *, yes: bool) -> None:
+    def confirm(self, what: Sequence[str], question: str, *, yes: bool, if_refused: str = NOTHING_CHANGED) -> None:
         """Ask ``question`` (given without its question mark) about the lines ``what``, unless ``yes`` or there are none.
+
+        ``if_refused`` says what a refusal leaves behind.
 
         Raises:
             Refused: There is no terminal, or the answer was no.
@@ -76,10 +79,10 @@ class Application:
             shown.append(f"  and {len(what) - _SHOWN} more")
         listed = "\n".join(map(clean, shown))
         if not self.can_ask:
-            raise Refused(f"{question}?\n{listed}\nNo terminal to ask on: use --yes to confirm. Nothing was changed.")
+            raise Refused(f"{question}?\n{listed}\nNo terminal to ask on: use --yes to confirm. {if_refused.capitalize()}.")
         click.echo(f"{clean(question)}?\n{listed}\n[y/N] ", err=True, nl=False)
         if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
-            raise Refused("not confirmed; nothing was changed")
+            raise Refused(f"not confirmed; {if_refused}")
 
 
 pass_application = click.make_pass_decorator(Application, ensure=True)

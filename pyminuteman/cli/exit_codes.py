@@ -51,7 +51,7 @@ Exit codes:
 
 
 class Refused(MinutemanError):
-    """The user declined, or there was no terminal to ask on. Nothing was changed."""
+    """The user declined, or there was no terminal to ask on. What was asked about was not done."""
 
 
 class NeedsRoot(MinutemanError):

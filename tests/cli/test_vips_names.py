@@ -93,3 +93,13 @@ def test_a_slow_name_lets_no_large_loss_pass_and_json_stays_one_document(vips, c
     assert "still looking up silent" in refused.stderr
     assert len(backends(cli)) == 3
     assert json.loads(vips("apply", "--timeout", "2", "--yes", "-o", "json", web=text, expect=4).stdout)["done"] == 3
+
+
+@pytest.mark.usefixtures("resolver")
+def test_a_refusal_after_the_first_plan_does_not_say_that_nothing_was_changed(vips, cli):
+    vips("apply", web=vip(1, "10.9.0.6", "10.9.0.7", "10.9.0.8"))
+    text = vip(1, "10.9.0.6", "silent") + vip(2, "10.9.0.9")
+    refused = vips("apply", "--timeout", "2", "--max-loss", "10", web=text, expect=exit_codes.USAGE)
+    assert sorted(backends(cli)) == [f"10.9.0.{host}:80" for host in range(6, 10)]
+    assert "The last plan was not applied." in refused.stderr
+    assert "Nothing was changed" not in refused.stderr

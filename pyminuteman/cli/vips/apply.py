@@ -15,7 +15,7 @@ import trio
 from pyminuteman._system.local_addresses import outward_addresses
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.cli import exit_codes, options
-from pyminuteman.cli.application import Application, pass_application
+from pyminuteman.cli.application import NOTHING_CHANGED, Application, pass_application
 from pyminuteman.cli.ipvs import options as ipvs_options
 from pyminuteman.cli.kernel_table.changes import Progress, apply_and_report, confirmed_scope, preview_plan, undesired_services
 from pyminuteman.cli.kernel_table.connections import wait_until_drained
@@ -135,8 +135,11 @@ def apply_command(
         )
         return trio.run(command.run)
     once = partial(_once, application, given=scope, max_loss_percent=max_loss_percent, drain_seconds=drain_seconds, yes=yes)
+    if_refused = NOTHING_CHANGED
 
     def apply_the_others() -> None:
+        nonlocal if_refused
+        if_refused = "the last plan was not applied"
         pending = source_set.pending_names()
         slow = {name.vip for name in pending if not name.backends}  # the others have their saved addresses
         table.set_unknown(source_set.unknown() | slow)
@@ -153,7 +156,7 @@ def apply_command(
     table.replace(source_set.claims())
     state = table.refresh(everywhere_up)
     err([*remarks(state), *without_effect(state, is_watching=False)])
-    code = once(state, dry_run=dry_run, form=form, is_last=True)
+    code = once(state, dry_run=dry_run, form=form, is_last=True, if_refused=if_refused)
     return code if source_set.is_valid else code or exit_codes.PARTIAL
 
 
@@ -177,6 +180,7 @@ def _once(
     yes: bool,
     form: str,
     is_last: bool,
+    if_refused: str = NOTHING_CHANGED,
 ) -> int:
     """Apply one plan. Questions and waits are left to the last plan of a run, which also repeats what has failed."""
     services, outside = in_scope(state, given)
@@ -210,7 +214,7 @@ def _once(
                 err(held_back(loss, max_loss_percent))
             else:
                 lost = [f"{key}, with {count} fewer" for key, count in loss.losses]
-                application.confirm(lost, f"lose {loss}", yes=yes)
+                application.confirm(lost, f"lose {loss}", yes=yes, if_refused=if_refused)
         if dry_run:
             return code
 
