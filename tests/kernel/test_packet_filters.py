@@ -124,7 +124,8 @@ def test_many_clients_at_once(asks: dict[str, Ask], served: IPVSTable, how: str)
     if reason := MASQUERADES[how]():
         pytest.skip(f"this kernel has no {how} masquerade: {reason}")
     with ThreadPoolExecutor(4) as pool:
-        answers = Counter(pool.map(lambda _: asks["here"](VIP, 80), range(100)))
+        # Each has a port of its own. The kernel may choose one twice, and IPVS then replaces the earlier connection's entry.
+        answers = Counter(pool.map(lambda port: asks["here"](VIP, 80, source_port=port), range(20_000, 20_100)))
     assert answers == {"one": 50, "two": 50}
     kept = served.statistics(WEB.key)[WEB.key].destinations
     assert [kept[each].connections.active + kept[each].connections.inactive for each in BACKENDS] == [50, 50]

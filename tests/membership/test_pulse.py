@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from itertools import pairwise
+from math import inf
 
 import pytest
 import trio
@@ -333,6 +334,7 @@ def test_the_pulse_sends_only_while_the_loop_responds(monkeypatch: pytest.Monkey
 @pytest.mark.trio
 async def test_the_loop_is_woken_by_events_and_once_in_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pulse_module, "_TICK_SECONDS", 0.2)
+    monkeypatch.setattr(pulse_module, "next_tick", lambda: inf)  # the loop's own tick may be due at any moment
     with ExitStack() as stack:
         began = trio.current_time()
         setting = Setting(stack, lambda: PlainRing(cluster="test"))

@@ -67,10 +67,10 @@ class Greeter:
                 connection.sendall(self._text)
 
 
-def greeting(address: str, port: int, timeout: float = PATIENCE_SECONDS) -> str:
+def greeting(address: str, port: int, timeout: float = PATIENCE_SECONDS, *, source_port: int = 0) -> str:
     """What a server says, or the name of the error. ``timeout`` is for the handshake, which needs no thread of the server."""
     try:
-        with socket.create_connection((address, port), timeout) as client:
+        with socket.create_connection((address, port), timeout, ("", source_port) if source_port else None) as client:
             client.settimeout(PATIENCE_SECONDS)
             return client.recv(99).decode()
     except TimeoutError:
