@@ -1,5 +1,5 @@
 # This workflow has never been run on GitHub. It has only been checked with actionlint.
-# It calls the same make targets as .ci/run. Each job begins on a clean checkout, and the targets install what they need.
+# It calls the same make targets as .ci/run, and `make lowest`. Each job begins on a clean checkout, and installs what it needs.
 name: CI
 
 on:
