@@ -25,6 +25,7 @@ from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Monitor, Target, open_monitor
 from pyminuteman.health.results import Result
+from pyminuteman.host.sysctls import write_sysctl
 from tests.health.test_scheduling import Slow, silent_port
 from tests.support.host_namespaces import own_namespace
 from tests.support.tools import tool
@@ -145,7 +146,8 @@ async def test_a_socket_that_is_used_again_gets_the_source_address_of_its_new_ro
     lines = [f"address add {address} dev lo" for address in (one, other)]
     lines += [f"rule add from {a} to {b} prohibit pref 1" for a, b in ((one, other), (other, one))]
     lines += ["rule add lookup local pref 2", "rule del pref 0"]
-    await trio.run_process([tool("ip", "iproute2"), version, "-batch", "-"], stdin="\n".join(lines).encode())
+    command = [tool("ip", "iproute2"), version, "-batch", "-"]
+    subprocess.run(command, input="\n".join(lines), text=True, check=True)  # noqa: ASYNC221 - see own_namespace
     with socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True) as server:
         async with open_monitor() as monitor:
             monitor.watch({at: syn((address, server.getsockname()[1])) for at, address in enumerate([one, other] * 20)})
@@ -156,7 +158,7 @@ async def test_a_socket_that_is_used_again_gets_the_source_address_of_its_new_ro
 @pytest.mark.usefixtures("namespace")
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
 async def test_a_check_that_is_connected_to_itself_fails(address) -> None:
-    await trio.Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("40000 40000")
+    write_sysctl("net.ipv4.ip_local_port_range", "40000 40000")
     async with open_monitor() as monitor:
         monitor.watch({"web": syn((address, 40000))})
         await until_async(lambda: monitor.health("web").confirmed)

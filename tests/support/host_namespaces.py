@@ -24,6 +24,9 @@ def own_namespace() -> Iterator[None]:
     """The calling thread in an empty network namespace with ``lo`` up, and back at the end.
 
     Without the right to do that, it is a skip (under CI, a failure).
+
+    Change the namespace only from this thread. One of trio's worker threads that was busy at the start stays in the machine's
+    own namespace, and may later get the work of ``trio.Path`` or ``trio.run_process``.
     """
     here = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
