@@ -3,25 +3,16 @@
 # four times as long to start a process, and those after Debian 13 have no usable packet filter.
 set -eu
 cd "$(dirname "$0")/.."
-into=$PWD/.cache/uml wanted=6.12 suite=trixie
+into=$PWD/.cache/uml
 
-[ ! "$into/linux.uml" -nt tests/support/guest_ptrace.c ] || exit 0
+if [ "$into/linux.uml" -nt tests/support/guest_ptrace.c ] && [ -e "$into/source-version" ]; then exit 0; fi
 [ "$(uname -m)" = x86_64 ] && command -v apt-get >/dev/null && command -v linux.uml >/dev/null || exit 0
-case $(linux.uml --version) in "$wanted".*) exit 0 ;; esac
 
 printf 'set-up: fetching the guest kernel of Debian 13 (30 MB; into .cache, nothing is installed)\n' >&2
-scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
-site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' 'Label: Debian' | head -n 1)
-printf 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] %s %s main\n' "${site:-http://deb.debian.org/debian}" "$suite" >"$scratch/list"
-fetch() { # apt-get on that suite alone, which knows and keeps nothing of this machine's
-    apt-get -qq -o Dir::Etc::SourceList="$scratch/list" -o Dir::Etc::SourceParts=/dev/null -o Dir::State::Lists="$scratch/lists" \
-        -o Dir::State::Status=/dev/null -o Dir::Cache="$scratch/cache" -o APT::Sandbox::User="$(id -nu)" "$@"
-}
-mkdir -p "$scratch/lists/partial" "$scratch/cache/archives/partial" "$scratch/unpacked"
+. tools/guest_suite.sh
 fetch_all() {
     [ -x .venv/bin/patchelf ] || .venv/bin/python -m pip install --disable-pip-version-check -q patchelf || return 1
-    (cd "$scratch" && fetch update && fetch download user-mode-linux libc6)
+    use_packages deb && fetch download user-mode-linux libc6
 }
 if ! fetch_all >"$scratch/log" 2>&1; then
     tail -n 5 "$scratch/log" >&2
@@ -31,6 +22,8 @@ fi
 for package in "$scratch"/*.deb; do dpkg-deb -x "$package" "$scratch/unpacked"; done
 rm -rf "$into"
 mkdir -p "$into"
+# tools/guest_nftables.sh builds modules from the same source.
+dpkg-deb --field "$scratch"/user-mode-linux_*.deb Built-Using | sed 's/.*linux (= \([^)]*\)).*/\1/' >"$into/source-version"
 cp -r "$scratch/unpacked/usr/lib/uml/modules" "$into"
 cp "$scratch"/unpacked/usr/lib/x86_64-linux-gnu/libc.so.6 "$scratch"/unpacked/usr/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2 "$into"
 cc -O2 -shared -fPIC -Wl,-z,now -o "$into/guest_ptrace.so" tests/support/guest_ptrace.c

@@ -33,14 +33,14 @@ containers=""
 command -v dockerd >/dev/null || containers="docker.io"
 command -v busybox >/dev/null || containers="$containers busybox-static"
 docker compose version >/dev/null 2>&1 || command -v docker-compose >/dev/null || containers="$containers docker-compose"
-on_a_kernel="kmod iproute2 iptables ipvsadm"
+on_a_kernel="kmod iproute2 iptables nftables ipvsadm"
 extra=$purpose
 case $purpose in
 build | dist) extra="" ;;
-install | test) packages="$packages $on_a_kernel nftables" extra=dev ;; # no browser and no servers: those are for `make test-all`
+install | test) packages="$packages $on_a_kernel" extra=dev ;; # no browser and no servers: those are for `make test-all`
 demo) packages="$packages $on_a_kernel" extra=daemon ;;
 dev)
-    packages="$packages $on_a_kernel nftables clang libclang-rt-dev valgrind libc6-dbg etcd-server etcd-client"
+    packages="$packages $on_a_kernel clang libclang-rt-dev valgrind libc6-dbg etcd-server etcd-client"
     packages="$packages prometheus" # for its promtool, which reads the alert rules
     packages="$packages chromium chromium-driver fonts-dejavu-core" # the page, in a real browser
     packages="$packages mmdebstrap" # make test-install
@@ -51,12 +51,13 @@ dev)
     packages="$packages $containers"
     packages="$packages systemd haproxy keepalived man-db bsdextrautils mandoc zsh fish" # the unit, the examples, manual and completion
     ;;
-bench) packages="$packages $on_a_kernel valgrind libc6-dbg serf nftables etcd-server ipset haproxy keepalived $containers" ;; # ipset for kube-proxy
+bench) packages="$packages $on_a_kernel valgrind libc6-dbg serf etcd-server ipset haproxy keepalived $containers" ;; # ipset for kube-proxy
 mutants) ;; # only its extra: `make mutants` asks for dev first
 docs) extra=dev ;; # the reference imports every public module, also the plugin for pytest
-qemu) packages="$packages $on_a_kernel qemu-system-x86 nftables" extra=dev ;;
+qemu) packages="$packages $on_a_kernel qemu-system-x86" extra=dev ;;
 *) die "what is '$purpose'? build, dist, install, demo, test, dev, bench, qemu, mutants or docs" ;;
 esac
+case $purpose in install | dev | bench) packages="$packages flex bison bc dpkg-dev" ;; esac # for tools/guest_nftables.sh
 if [ "$(id -u)" = 0 ]; then sudo=""; else sudo="sudo"; fi
 
 # apt-get, but it waits while another one is at work, such as that of unattended upgrades: for ten minutes and more. DPkg::Lock::Timeout alone
@@ -155,6 +156,12 @@ else
     fi
     rm -f "$log"
 fi
+case $purpose in
+dev) tools/guest_nftables.sh ;; # the long tier must test what users run
+bench) ! command -v linux.uml >/dev/null || tools/guest_nftables.sh ;; # some benchmarks need no guest
+install) [ ! -e .cache/uml ] || tools/guest_nftables.sh || say "the guest kernel will use iptables-legacy" ;;
+*) tools/guest_nftables.sh --if-built ;; # a newcomer does not wait for the build
+esac
 if [ "$purpose" = test ] || [ "$purpose" = dev ]; then
     mkdir -p .cache
     [ "$(uname -m)" != x86_64 ] || [ .cache/guest_preload.so -nt tests/support/guest_preload.c ] ||
