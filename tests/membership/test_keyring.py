@@ -50,6 +50,7 @@ def native(make: Make) -> Make:
 
 
 both = pytest.mark.parametrize("ring", [sealed_ring, plain_ring, native(sealed_ring), native(plain_ring)])
+with_keys = pytest.mark.parametrize("make", [sealed_ring, native(sealed_ring)])
 
 
 def with_id_of(key: Key, other: Key) -> Key:
@@ -182,11 +183,12 @@ def test_each_process_has_a_boot_id_of_its_own(ring: Make) -> None:
         ring(boot=b"abc")
 
 
-def test_a_subkey_belongs_to_one_process_so_that_no_nonce_is_used_twice_under_it() -> None:
-    one, other = sealed_ring(boot=b"a" * 12), sealed_ring(boot=b"b" * 12)
-    assert one.seal(b"plain")[25:] != other.seal(b"plain")[25:]
-    numbers = {one.seal(b"plain")[17:25] for _ in range(50)}
-    assert len(numbers) == 50
+@with_keys
+def test_a_subkey_belongs_to_one_process_so_that_no_nonce_is_used_twice_under_it(make: Make) -> None:
+    one, other = make(boot=b"a" * 12), make(boot=b"b" * 12)
+    # Without the header and the tag, which differ even if the key and the nonce are the same.
+    encrypted = {ring.seal(b"the same plain text")[25:-16] for ring in (one, other) for _ in range(50)}
+    assert len(encrypted) == 100
 
 
 @both
@@ -256,8 +258,24 @@ def test_a_hello_is_not_opened_as_a_datagram_even_when_its_first_byte_says_so() 
 # -- rotation ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_rotation_loses_nothing() -> None:
-    rings = [sealed_ring(A) for _ in range(3)]
+@with_keys
+def test_each_step_of_a_rotation_takes_effect_at_once(make: Callable[..., Keyring]) -> None:
+    ring = make(A)
+    assert refused(ring, sealed_ring(B).seal(b"x")) == "unknown_key"
+    ring.install(B)
+    assert ring.open(sealed_ring(B).seal(b"x"))
+    assert sealed_ring(A).open(ring.seal(b"x"))
+    ring.use(B.id)
+    assert sealed_ring(B).open(ring.seal(b"x"))
+    behind = sealed_ring(A)
+    assert ring.open(behind.seal(b"x"))
+    ring.remove(A.id)
+    assert refused(ring, behind.seal(b"x")) == "unknown_key"
+
+
+@with_keys
+def test_a_rotation_loses_nothing(make: Callable[..., Keyring]) -> None:
+    rings = [make(A) for _ in range(3)]
 
     def all_hear_each_other() -> bool:
         return all(other.open(ring.seal(b"x")) for ring in rings for other in rings if other is not ring)
@@ -341,9 +359,10 @@ def test_replacing_keys_retains_those_that_others_seal_with() -> None:
     assert refused(ring, sealed_ring(A).seal(b"x")) == "unknown_key"
 
 
-def test_keys_that_make_no_ring_change_nothing() -> None:
+@with_keys
+def test_keys_that_make_no_ring_change_nothing(make: Callable[..., Keyring]) -> None:
     many = [Key(bytes((number,)) * 32) for number in range(10, 10 + KEYS_MAX)]
-    ring = sealed_ring(A, B)
+    ring = make(A, B)
     for keys, used, match in (
         ([], (), "needs a key"),
         ([*many, C], (), "holds 16"),
@@ -353,6 +372,8 @@ def test_keys_that_make_no_ring_change_nothing() -> None:
         with pytest.raises(KeyringError, match=match):
             ring.replace(keys, used_elsewhere=used)  # type: ignore[arg-type]
         assert ring.key_ids == (A.id, B.id)
+        assert ring.open(sealed_ring(B).seal(b"x"))
+        assert refused(ring, sealed_ring(C).seal(b"x")) == "unknown_key"
     assert ring.replace(many) == ()
     assert ring.key_ids == tuple(key.id for key in many)
 

@@ -35,6 +35,17 @@ def ring(key: Key = A, cluster: str = "test", **settings: int) -> Keyring:
     return Keyring([key], cluster=cluster, **settings)
 
 
+def native_ring(key: Key = A, cluster: str = "test") -> Keyring:
+    """A running node has its datagrams sealed and opened by the C module."""
+    made = ring(key, cluster)
+    made.native()
+    return made
+
+
+Make = Callable[..., Keyring]
+both = pytest.mark.parametrize("ring", [ring, native_ring])
+
+
 def refused(ours: Keyring | PlainRing, data: bytes) -> str:
     before = dict(ours.counters)
     assert ours.open(data) is None
@@ -70,7 +81,8 @@ def peak(step: Callable[[], object]) -> int:
 # -- 1: forged or altered gossip ---------------------------------------------------------------------------------------
 
 
-def test_row_1_every_bit_of_a_datagram_counts() -> None:
+@both
+def test_row_1_every_bit_of_a_datagram_counts(ring: Make) -> None:
     sealed, ours = ring().seal(PAYLOAD), ring()
     for bit in range(8 * len(sealed)):
         altered = bytearray(sealed)
@@ -79,7 +91,8 @@ def test_row_1_every_bit_of_a_datagram_counts() -> None:
     assert ours.open(sealed) is not None
 
 
-def test_row_1_every_prefix_of_a_datagram_is_refused_and_every_byte_too_many() -> None:
+@both
+def test_row_1_every_prefix_of_a_datagram_is_refused_and_every_byte_too_many(ring: Make) -> None:
     sealed, ours = ring().seal(PAYLOAD), ring()
     for end in range(len(sealed)):
         assert refused(ours, sealed[:end]) in {"size", "forged"}
@@ -94,14 +107,16 @@ def test_row_1_nobody_without_the_key_is_heard(data: bytes) -> None:
         assert ours.open(forged) is None
 
 
-def test_row_1_the_key_of_others_opens_nothing() -> None:
+@both
+def test_row_1_the_key_of_others_opens_nothing(ring: Make) -> None:
     assert refused(ring(), ring(B).seal(PAYLOAD)) == "unknown_key"
     renamed = bytearray(ring(B).seal(PAYLOAD))
     renamed[1:5] = A.id
     assert refused(ring(), bytes(renamed)) == "forged"
 
 
-def test_row_1_a_keyring_refuses_what_is_not_sealed_and_the_reverse() -> None:
+@both
+def test_row_1_a_keyring_refuses_what_is_not_sealed_and_the_reverse(ring: Make) -> None:
     plain = PlainRing(cluster="test")
     assert refused(ring(), plain.seal(PAYLOAD)) == "format"
     assert refused(plain, ring().seal(PAYLOAD)) == "format"
@@ -122,7 +137,8 @@ def test_row_1_sealing_is_as_the_document_says() -> None:
 # -- 2: replay ---------------------------------------------------------------------------------------------------------
 
 
-def test_row_2_a_datagram_is_opened_once_in_whatever_order_they_come() -> None:
+@both
+def test_row_2_a_datagram_is_opened_once_in_whatever_order_they_come(ring: Make) -> None:
     ours, theirs = ring(), ring()
     sealed = [theirs.seal(b"%d" % number) for number in range(200)]
     for datagram in (*sealed[::3], *sealed[1::3], *sealed[2::3]):
@@ -130,15 +146,18 @@ def test_row_2_a_datagram_is_opened_once_in_whatever_order_they_come() -> None:
     assert [refused(ours, datagram) for datagram in sealed] == ["replayed"] * 200
 
 
-def test_row_2_what_is_far_behind_is_refused() -> None:
+@both
+def test_row_2_what_is_far_behind_is_refused(ring: Make) -> None:
     ours, theirs = ring(), ring()
     sealed = [theirs.seal(b"x") for _ in range(1100)]
     assert ours.open(sealed[1050])
     assert refused(ours, sealed[0]) == "stale"
+    assert refused(ours, sealed[1050 - 1024]) == "stale"
     assert ours.open(sealed[1050 - 1023])
 
 
-def test_row_2_our_own_datagrams_do_not_come_back() -> None:
+@both
+def test_row_2_our_own_datagrams_do_not_come_back(ring: Make) -> None:
     ours = ring()
     assert refused(ours, ours.seal(PAYLOAD)) == "reflected"
     plain = PlainRing(cluster="test")
@@ -154,7 +173,8 @@ def test_row_2_a_change_of_keys_does_not_open_anything_again() -> None:
     assert refused(ours, first) == "replayed"
 
 
-def test_row_2_nobody_without_the_key_moves_a_window() -> None:
+@both
+def test_row_2_nobody_without_the_key_moves_a_window(ring: Make) -> None:
     ours, theirs = ring(), ring()
     honest = theirs.seal(b"x")
     ahead = bytearray(theirs.seal(b"y"))
@@ -168,6 +188,8 @@ def test_row_2_a_recorded_stream_has_no_frames_accepted() -> None:
     hello = client.client_hello()
     client.feed(server.feed(hello))
     frames = client.seal_frame(PAYLOAD)
+    server.feed(frames)
+    assert server.next() == PAYLOAD
     amnesiac = StreamSession(ring(), server=True)
     amnesiac.feed(hello)
     amnesiac.feed(frames)
@@ -186,7 +208,8 @@ def test_row_3_another_cluster_with_the_same_key_is_not_heard() -> None:
             StreamSession(one, server=True).feed(StreamSession(two, server=False).client_hello())
 
 
-def test_row_3_a_longer_name_does_not_stand_for_a_shorter() -> None:
+@both
+def test_row_3_a_longer_name_does_not_stand_for_a_shorter(ring: Make) -> None:
     for name in ("tes", "test1", "test\0", "Test"):
         assert refused(ring(), ring(cluster=name).seal(PAYLOAD)) == "forged"
 
@@ -235,7 +258,8 @@ def test_row_4_bytes_left_behind_the_last_message_are_refused() -> None:
             unpack(PAYLOAD + extra)
 
 
-def test_row_4_size_is_checked_before_anything_is_decrypted() -> None:
+@both
+def test_row_4_size_is_checked_before_anything_is_decrypted(ring: Make) -> None:
     ours = ring()
     for size in (0, 1, 40, 9217, 65_507):
         assert refused(ours, b"\xa1" * size) == "size"
@@ -285,7 +309,8 @@ def test_row_5_nothing_is_ever_decompressed() -> None:
 
 
 @pytest.mark.parametrize("counter", [0, COUNTER_MAX + 1, 2**63, 2**64 - 1])
-def test_row_6_a_counter_out_of_range_is_refused_even_with_the_key(counter: int) -> None:
+@both
+def test_row_6_a_counter_out_of_range_is_refused_even_with_the_key(ring: Make, counter: int) -> None:
     header = b"\xa1" + A.id + b"b" * 12 + counter.to_bytes(8, "big")
     subkey = A.derive(b"b" * 12, b"pyminuteman datagram\0test")
     assert refused(ring(), header + subkey.encrypt(bytes(4) + header[17:], PAYLOAD, header + b"test")) == "counter"

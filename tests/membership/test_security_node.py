@@ -76,6 +76,15 @@ def started(config: MembershipConfig | None = None, neighbours: Iterable[int] = 
     return node
 
 
+def helper(*, knows_target_as: str) -> MembershipNode:
+    """A node that can probe node 2 for others. Its detector does that for a neighbour, and its relays for any other member."""
+    if knows_target_as == "neighbour":
+        return started(neighbours=(1, 2, 3))
+    node = started(neighbours=(1, 3))
+    node.handle(received(1, Records((make_record(2, neighbours=(1,)).encode(),))), START)
+    return node
+
+
 def run(node: MembershipNode, until: float) -> float:
     """Let time pass."""
     while node.next_wake <= until:
@@ -144,6 +153,7 @@ def test_row_6_nobody_is_evicted_by_the_highest_version_in_his_name() -> None:
 def test_row_6_a_datagram_of_the_far_future_is_not_heard() -> None:
     node = started()
     assert node.handle(received(2, Probe(1), epoch=TOP), START) == []
+    assert said(node.handle(received(2, Probe(1)), START), ProbeReply)
 
 
 def test_row_6_an_old_epoch_is_sent_only_the_newer_record() -> None:
@@ -174,10 +184,11 @@ def test_row_7_joins_from_endless_ids_are_bounded() -> None:
 
 
 def test_row_7_relayed_probes_are_bounded() -> None:
-    node = started()
+    node = helper(knows_target_as="member")
+    now = run(node, START + 0.1)
     for number in range(2000):
-        node.handle(received(1, IndirectProbe(number, node_id(2))), START + 10)
-    assert len(node._relays._under_way) <= 256
+        node.handle(received(1, IndirectProbe(number, node_id(2))), now)
+    assert len(node._relays._under_way) == 256
 
 
 def test_row_7_awaited_packets_are_bounded() -> None:
@@ -185,7 +196,7 @@ def test_row_7_awaited_packets_are_bounded() -> None:
     ids = tuple(PacketId(node_id(1), EPOCH, number) for number in range(1, 10_001))
     for at in range(0, len(ids), 500):
         node.handle(received(1, MulticastAnnounce(ids[at : at + 500])), START)
-    assert len(node._overlay._awaited) <= 4096
+    assert 0 < len(node._overlay._awaited) <= 4096
 
 
 def test_row_7_kept_packets_are_bounded() -> None:
@@ -195,7 +206,7 @@ def test_row_7_kept_packets_are_bounded() -> None:
         packet = Multicast(PacketId(node_id(1), EPOCH, number), "t", 9, bytes(100))
         node.handle(received(1, packet), START)
     assert node._overlay._kept_bytes <= 10_000
-    assert len(node._overlay._kept) <= 100
+    assert 0 < len(node._overlay._kept) <= 100
 
 
 # -- 9: the indirect probe as a port scanner ---------------------------------------------------------------------------
@@ -213,8 +224,9 @@ def test_row_9_a_helper_probes_members_where_their_own_records_say() -> None:
     assert reached(effects, Probe) == {make_endpoint(2)}
 
 
-def test_row_9_only_the_target_answers_for_itself() -> None:
-    node = started(neighbours=(1, 2, 3))
+@pytest.mark.parametrize("target", ["neighbour", "member"])
+def test_row_9_only_the_target_answers_for_itself(target: str) -> None:
+    node = helper(knows_target_as=target)
     now = run(node, START + 0.1)
     probes = said(node.handle(received(1, IndirectProbe(7, node_id(2))), now), Probe, to=2)
     number = max(probe.number for probe in probes)
@@ -451,7 +463,7 @@ async def test_row_10_total_connections_are_bounded() -> None:
         await nursery.start(server.exchange.run)
         held = [await server.connect(number % 50) for number in range(1000)]
         await trio.sleep(0.1)
-        assert server.exchange.metrics()["bulk_connections"] <= 128
+        assert 0 < server.exchange.metrics()["bulk_connections"] <= 128
         assert held
         nursery.cancel_scope.cancel()
 

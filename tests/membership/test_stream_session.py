@@ -134,6 +134,7 @@ def test_a_server_does_not_answer_a_hello_that_is_cut_short_altered_or_too_long(
 def test_every_bit_of_a_hello_counts() -> None:
     ring = sealed_ring()
     hello = StreamSession(ring, server=False).client_hello()
+    assert StreamSession(sealed_ring(), server=True).feed(hello)
     for bit in range(8 * len(hello)):
         altered = bytearray(hello)
         altered[bit // 8] ^= 1 << bit % 8
@@ -156,6 +157,8 @@ def test_frames_recorded_on_one_stream_do_not_open_on_another() -> None:
     first = StreamSession(sealed_ring(), server=True)
     client.feed(first.feed(hello))
     frame = client.seal_frame(b"once")
+    first.feed(frame)
+    assert first.next() == b"once"
     # A server that has forgotten, or has just started, does answer the hello; but its random bytes are others.
     second = StreamSession(sealed_ring(), server=True)
     assert second.feed(hello)
@@ -172,17 +175,68 @@ def test_a_node_does_not_talk_to_itself(ring: Make) -> None:
     assert own.counters["reflected"] == 1
 
 
-def test_a_client_notices_a_server_without_the_key() -> None:
-    client, server = ends(sealed_ring)
-    answer = server.feed(client.client_hello())
+def repeatable_client() -> tuple[StreamSession, bytes]:
+    """A client that has sent its hello, and that hello. It is the same each time, so one answer fits all such clients."""
+    client = StreamSession(Keyring([A], cluster="test", boot=b"c" * 12), server=False, entropy=lambda size: b"r" * size)
+    return client, client.client_hello()
+
+
+def assert_answer_is_refused(client: StreamSession, answer: bytes) -> None:
+    with pytest.raises(RemoteProtocolError, match="does not hold the key"):
+        client.feed(answer)
+    assert not client.ready
+    assert client.peer_boot is None
+
+
+def test_every_bit_of_an_answer_counts() -> None:
+    client, hello = repeatable_client()
+    answer = StreamSession(sealed_ring(), server=True).feed(hello)
     for bit in range(8 * len(answer)):
         altered = bytearray(answer)
         altered[bit // 8] ^= 1 << bit % 8
-        fresh = StreamSession(Keyring([A], cluster="test", boot=b"c" * 12), server=False, entropy=lambda size: b"r" * size)
-        fresh.client_hello()
-        with pytest.raises(RemoteProtocolError, match="does not hold the key"):
-            fresh.feed(bytes(altered))
-        assert not fresh.ready
+        twin, same_hello = repeatable_client()
+        assert same_hello == hello
+        assert_answer_is_refused(twin, bytes(altered))
+    client.feed(answer)
+    assert client.ready
+
+
+def test_an_answer_fits_only_the_hello_that_it_was_made_for() -> None:
+    ring = sealed_ring()
+    client, later = StreamSession(ring, server=False), StreamSession(ring, server=False)
+    answer = StreamSession(sealed_ring(), server=True).feed(client.client_hello())
+    client.feed(answer)
+    assert client.ready
+    later.client_hello()
+    assert_answer_is_refused(later, answer)
+
+
+def answer_made_with(key: Key) -> bytes:
+    """The answer to the repeatable client, by the recipe of docs/internals/wire.md."""
+    boot, random = b"s" * 12, b"t" * 16
+    cipher = key.derive(b"r" * 16 + random, b"pyminuteman stream from server\0test")
+    return boot + random + cipher.encrypt(bytes(12), b"", boot)
+
+
+def test_a_client_notices_a_server_without_the_key() -> None:
+    client, _ = repeatable_client()
+    client.feed(answer_made_with(A))
+    assert client.ready
+    twin, _ = repeatable_client()
+    assert_answer_is_refused(twin, answer_made_with(B))
+
+
+def test_hellos_and_frames_are_sealed_as_the_document_says() -> None:
+    """Two ends that share a mistake, such as a repeated nonce, would still understand each other."""
+    client, hello = repeatable_client()
+    header = b"\xa2" + A.id + b"c" * 12 + (1).to_bytes(8)
+    cipher = A.derive(b"c" * 12, b"pyminuteman hello\0test")
+    assert hello == header + cipher.encrypt((1).to_bytes(12), b"r" * 16, header + b"test")
+    client.feed(answer_made_with(A))
+    cipher = A.derive(b"r" * 16 + b"t" * 16, b"pyminuteman stream from client\0test")
+    for number in (1, 2):
+        sealed = cipher.encrypt(number.to_bytes(12), b"payload", None)
+        assert client.seal_frame(b"payload") == len(sealed).to_bytes(4) + sealed
 
 
 # -- frames ------------------------------------------------------------------------------------------------------------
