@@ -200,9 +200,9 @@ async def test_a_lone_node_loads_the_others_entries_from_disk(tmp_path: Path) ->
         database.write(Batch([other], []))
     async with AsyncExitStack() as stack:
         cluster = Cluster(stack)
-        store = await cluster.add(path=tmp_path / "store.db", limits=StoreLimits(lease_seconds=6))
+        store = await cluster.add(path=tmp_path / "store.db", limits=StoreLimits(lease_seconds=0.2))
         assert store.entries() == [Entry("k", node(7), b"7")]
-        await trio.sleep(7)
+        await trio.sleep(1.5)  # the store looks for ended leases once a second
         assert store.entries() == [Entry("k", node(7), b"7")], "who hears nobody keeps what it has"
         await cluster.add()
         await until_async(lambda: store.entries() == [])

@@ -11,8 +11,8 @@ FAULTS = {
     # Each with the harm that it does, and a seed that shows it. That seed is tried first, which saves up to a minute.
     calm_faults.silence_is_proof: ("to the replica", 1),
     calm_faults.suspicion_is_proof: ("cuts connections", 0),
-    calm_faults.probes_are_impatient: ("for too long", 38),
-    calm_faults.doubts_have_no_limit: ("for too long", 17),
+    calm_faults.probes_are_impatient: ("for too long", 19),
+    calm_faults.doubts_have_no_limit: ("for too long", 7),
     calm_faults.slow_start_changes_the_scheduler: ("changed the scheduler", 0),
 }
 
@@ -24,6 +24,7 @@ def test_harmless_events_do_no_harm(seed: int) -> None:
     assert outcome.judged["syncs"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("plant", FAULTS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)

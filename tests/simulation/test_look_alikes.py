@@ -52,6 +52,7 @@ def test_only_grey_backends_are_passed_over_and_never_more_than_half(seed: int) 
     assert not outcome.findings, "\n".join((*outcome.story[-40:], *outcome.findings))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("plant", FAULTS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)

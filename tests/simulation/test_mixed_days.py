@@ -23,6 +23,7 @@ def test_the_day_does_no_more_harm_than_its_fault(day, seed: int) -> None:
     assert day(seed) == []
 
 
+@pytest.mark.long
 @DAYS
 def test_a_planted_fault_is_found(day, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*FAULTS[day])

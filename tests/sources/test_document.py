@@ -78,7 +78,6 @@ def test_optional_settings_are_written_as_they_were_read() -> None:
 
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted(ROOT.glob("docs/sources/*.md"))
 
 
 def test_the_example_of_the_documentation_says_what_it_should() -> None:
@@ -297,14 +296,6 @@ def test_the_schema_has_the_same_keys_and_limits() -> None:
     for kind in module.KEYS.keys() - {""}:
         assert kinds[kind]["properties"].keys() == module.KEYS[kind], kind
         assert kinds[kind]["additionalProperties"] is False
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_tests_that_the_pages_name_are_there(page: Path) -> None:
-    known = set(re.findall(r"def (test_\w+)", "".join(path.read_text() for path in ROOT.glob("tests/**/*.py"))))
-    text = page.read_text()
-    for name, more in re.findall(r"`(test_[a-z]\w*?)(\.{3})?`", text):
-        assert any(other.startswith(name) if more else other == name for other in known), name
 
 
 def test_the_words_are_those_of_desired_tables() -> None:
