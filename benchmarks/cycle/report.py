@@ -79,6 +79,7 @@ def markdown(data: dict[str, Any]) -> str:
             "memory cost much more than on a host. The time ends when the call returns, and the node makes no health checks."
         ),
         figures(real, "elapsed ms", TIMES),
+        f"The node's packet filter was {data['balancer']['packet_filter']}.",
     ]
     return "\n\n".join(parts) + "\n"
 

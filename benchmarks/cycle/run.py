@@ -16,6 +16,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
+from benchmarks.balancer import balancer_in_guest  # noqa: E402
 from benchmarks.cycle import report  # noqa: E402
 from benchmarks.cycle.program import PROGRAMS  # noqa: E402
 from benchmarks.machine import load, machine  # noqa: E402
@@ -73,7 +74,12 @@ def main() -> None:
     save = cycles == CYCLES if options.save is None else options.save
     stop_cleanly()
     try:
-        data = {"machine": machine(), "load": load(), "checkouts": measure_all(pythons, cycles)}
+        data = {
+            "machine": machine(),
+            "balancer": balancer_in_guest(),
+            "load": load(),
+            "checkouts": measure_all(pythons, cycles),
+        }
     except GuestUnavailableError as error:
         sys.exit(str(error))
     if save:

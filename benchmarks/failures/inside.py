@@ -51,7 +51,7 @@ def start_haproxy(cluster: DaemonCluster, lane: Lane, backends: Sequence[str], *
 def set_up_host(cluster: DaemonCluster, lane: Lane) -> None:
     """The set-up that a client on the balancer itself needs, and that the daemon does on its own hosts."""
     run_on(cluster, lane.host, ["ip", "address", "add", f"{lane.address}/32", "dev", "lo"])
-    run_on(cluster, lane.host, f"iptables-legacy --wait -t nat -A POSTROUTING -o eth0 -s {lane.address} -j MASQUERADE".split())
+    run_on(cluster, lane.host, f"iptables-nft --wait -t nat -A POSTROUTING -o eth0 -s {lane.address} -j MASQUERADE".split())
     with cluster.namespaces.inside(lane.host):
         for name in ("conntrack", "expire_nodest_conn"):
             Path("/proc/sys/net/ipv4/vs", name).write_text("1")
@@ -93,6 +93,8 @@ def wait_for_hosts(cluster: DaemonCluster, ours: Sequence[Lane]) -> bool:
         cluster.wait_until(lambda lane=lane, routes=routes: run_on(cluster, lane.host, routes), "the VIP is local")
     with contextlib.suppress(TimeoutError):
         cluster.wait_until(lambda: all(second_chance_filter(cluster, lane.host) for lane in ours), "rules", _RULES_SECONDS)
+        if any(second_chance_filter(cluster, lane.host) != "nft" for lane in ours):
+            raise RuntimeError("a daemon has fallen back to iptables, although the guest has nftables")
         return True
     return False
 

@@ -14,6 +14,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
+from benchmarks.balancer import described  # noqa: E402
 from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS, WORK_SECONDS, Lane  # noqa: E402
 from benchmarks.failures.tally import LAST_SECONDS  # noqa: E402
 from benchmarks.front_page import README, publish  # noqa: E402
@@ -107,15 +108,15 @@ def doubts(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES, *, late_s
 
 
 def origins(rows: Mapping[str, Row]) -> list[str]:
-    """A sentence for each day and machine that the rows are from."""
+    """A sentence for each day, machine and balancer that the rows are from."""
     groups: dict[str, dict[str, Row]] = {}
     for name, row in rows.items():
-        groups.setdefault(measured_on(row["machine"]), {})[name] = row
+        groups.setdefault(f"{measured_on(row['machine'])}; {described(row['balancer'])}", {})[name] = row
     sentences = []
     for where, group in groups.items():
         versions = dict.fromkeys(f"{what} {version}" for row in group.values() for what, version in row["versions"].items())
         which = f" ({', '.join(f'`{name}`' for name in group)})" if len(groups) > 1 else ""
-        sentences.append(f"{where}; in a user-mode-linux guest with one processor: {', '.join(versions)}{which}.")
+        sentences.append(f"{where}, in a user-mode-linux guest with one processor: {', '.join(versions)}{which}.")
     return sentences
 
 

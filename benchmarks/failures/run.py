@@ -18,6 +18,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
+from benchmarks.balancer import balancer_in_guest  # noqa: E402
 from benchmarks.choices import some_of  # noqa: E402
 from benchmarks.failures import calm_days_report, floating_report, report, slow_start_report  # noqa: E402
 from benchmarks.failures.days import DAYS, Day  # noqa: E402
@@ -36,9 +37,9 @@ from benchmarks.machine import machine  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
 from pyminuteman.testing.guest import MODULES, missing_programs  # noqa: E402
-from pyminuteman.testing.kernel_guest import available, run_in_guest  # noqa: E402
+from pyminuteman.testing.kernel_guest import run_in_guest  # noqa: E402
 
-_FAULTS_MODULES = ("ipt_REJECT", "xt_tcpudp")  # loaded at boot, so that a fault begins on time
+_FAULTS_MODULES = ("nft_compat", "ipt_REJECT", "xt_tcpudp")  # loaded at boot, so that a fault begins on time
 _SET_UP_SECONDS = 150
 _SLOW_START_SECONDS = SECONDS_BEFORE_JOINING + SECONDS_AFTER_JOINING
 _CALM_DAYS_SECONDS = sum(day.seconds for day in DAYS.values())
@@ -52,6 +53,7 @@ def measure(seconds: float, module: str, *words: str) -> dict[str, Any]:
     Raises:
         RuntimeError: The guest ended early; its last words are in the text.
     """
+    balancer = balancer_in_guest()
     done = run_in_guest(
         [sys.executable, "-m", f"benchmarks.failures.{module}", *words],
         rw=[],
@@ -64,7 +66,7 @@ def measure(seconds: float, module: str, *words: str) -> dict[str, Any]:
         raise RuntimeError(
             f"the guest ended with {done.returncode}: {(done.stderr.decode(errors='replace') or done.console)[-3000:]}"
         )
-    return json.loads(done.stdout) | {"machine": machine()}
+    return json.loads(done.stdout) | {"machine": machine(), "balancer": balancer}
 
 
 def measure_slow_start(*, save: bool) -> bool:
@@ -149,8 +151,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
 def require_programs(lanes: list[str]) -> None:
     if missing := missing_programs("nft", "ipvsadm", *(lane for lane in lanes if lane not in OURS)):
         sys.exit(f"no {' and no '.join(missing)} (try: tools/install.sh bench)")
-    if reason := available():
-        sys.exit(reason)
+    balancer_in_guest()
 
 
 def keep_rows(results: Path, rows: dict[str, Any], order: Iterable[str]) -> dict[str, Any]:

@@ -54,7 +54,7 @@ class Stage:
 
     def firewall(self, rule: str) -> None:
         """Put a rule first in the victim's packet filter."""
-        run_on(self.cluster, VICTIM, ["iptables-legacy", "--wait", "--insert", *rule.split()])
+        run_on(self.cluster, VICTIM, ["iptables-nft", "--wait", "--insert", *rule.split()])
 
     def set_link(self, *, carries: bool) -> None:
         """The switch drops or forwards the victim's frames. The victim sees no change of its carrier."""

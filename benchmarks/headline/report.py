@@ -16,6 +16,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
+from benchmarks.balancer import described  # noqa: E402
 from benchmarks.front_page import README, other_work, publish  # noqa: E402
 from benchmarks.headline.figures import changes, middle_kernels, of_form, repair, sizes  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
@@ -163,7 +164,8 @@ def about(data: Mapping[str, Any]) -> str:
     release = next((run["release"] for run in data["runs"] if "release" in run), "?")
     busy = " **The machine was busy with other things: the figures are too high.**" if data["load_before"] > BUSY_LOAD else ""
     return (
-        f"{measured_on(data['machine'])}; IPVS of Linux {release} in a user-mode-linux guest. The run took "
+        f"{measured_on(data['machine'])}; IPVS of Linux {release} in a user-mode-linux guest, "
+        f"set up by {described(data['balancer'])}. The run took "
         f"{data['seconds_in_all'] / 60:.0f} minutes, and the machine's load before it was {data['load_before']:g}.{busy}"
     )
 

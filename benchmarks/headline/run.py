@@ -19,6 +19,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
+from benchmarks.balancer import balancer_in_guest  # noqa: E402
 from benchmarks.headline import report  # noqa: E402
 from benchmarks.headline.bench import measure  # noqa: E402
 from benchmarks.headline.experiment import Experiment  # noqa: E402
@@ -122,7 +123,7 @@ def main() -> int:
         sys.exit(reason)
     os.chdir(ROOT)  # for the programs that are started, here and in the guest
     fresh_network_namespace()  # so that nothing of the machine's own is touched
-    data: dict[str, Any] = {"machine": machine(), "load_before": load()}
+    data: dict[str, Any] = {"machine": machine(), "balancer": balancer_in_guest(), "load_before": load()}
     data |= {"seed": options.seed, "quick": options.quick, "runs": []}
     progress = Progress(sum(LINES[experiment.form] for experiment in options.planned))
     began = time.perf_counter()

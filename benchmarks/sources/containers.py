@@ -22,6 +22,7 @@ from typing import Any, Final
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))  # an uninstalled tree will do
 
+from benchmarks.balancer import balancer_in_guest, described  # noqa: E402
 from benchmarks.headline.logs import Tail, carried_out  # noqa: E402
 from benchmarks.machine import load, machine, measured_on  # noqa: E402
 from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage  # noqa: E402
@@ -68,7 +69,7 @@ def watched(stage: DockerStage, change: str) -> Iterator[Callable[[], float]]:
 
 def measure(changes: int) -> dict[str, Any]:
     """So many containers, one after the other, beside one that stays."""
-    data: dict[str, Any] = {"machine": machine(), "load_before": load(), "nodes": NODES}
+    data: dict[str, Any] = {"machine": machine(), "balancer": balancer_in_guest(), "load_before": load(), "nodes": NODES}
     found: dict[str, list[float]] = {name: [] for name in TITLES}
     chance = Random(0)
     with open_stage(NODES) as stage:
@@ -136,7 +137,8 @@ def markdown(data: Mapping[str, Any]) -> str:
         f"{table(['seconds', 'n', 'min', 'median', 'p95', 'max'], rows)}\n\n"
         "A negative time means that the kernels were updated before the command returned.\n\n"
         f"{table(cost_heading, costs)}\n\n"
-        f"{measured_on(data['machine'])}, Docker {data['docker']}; IPVS of Linux {data['kernel']} in a user-mode-linux guest. "
+        f"{measured_on(data['machine'])}, Docker {data['docker']}; IPVS of Linux {data['kernel']} in a user-mode-linux guest, "
+        f"set up by {described(data['balancer'])}. "
         f"Load of the machine before {data['load_before']}, after {data['load_after']}.\n"
     )
 

@@ -37,7 +37,7 @@ _SECONDS: Final = 600.0
 
 @contextmanager
 def two_hosts(directory: Path) -> Iterator[tuple[DaemonCluster, Dockerd]]:
-    """The first with an engine; no daemon runs yet. The guest's kernel has no nftables, and nothing mounts cgroups there.
+    """The first with an engine; no daemon runs yet. Docker uses iptables-legacy, and nothing mounts cgroups in a guest.
 
     Args:
         directory: An empty one.

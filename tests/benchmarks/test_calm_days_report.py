@@ -21,7 +21,15 @@ def figures(*errors: str | None, held_cut: int = 0) -> dict[str, Any]:
 
 
 def row(**lanes: dict[str, Any]) -> dict[str, Any]:
-    about = {"title": "a day", "seconds": 10, "held": 20, "second_chance": True, "machine": MACHINE, "versions": {}}
+    about = {
+        "title": "a day",
+        "seconds": 10,
+        "held": 20,
+        "second_chance": True,
+        "machine": MACHINE,
+        "balancer": {"version": "1.0", "packet_filter": "nftables"},
+        "versions": {},
+    }
     return about | {"lanes": dict.fromkeys(("defaults", "strict", "plain"), figures(None)) | lanes}
 
 

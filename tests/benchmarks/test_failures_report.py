@@ -31,7 +31,15 @@ def refused(began: float) -> Request:
 
 
 def row(title: str = "a fault", **changes: Any) -> dict[str, Any]:
-    about = {"title": title, "seconds": 10, "held": 0, "second_chance": True, "machine": MACHINE, "versions": {"Linux": "6.12"}}
+    about = {
+        "title": title,
+        "seconds": 10,
+        "held": 0,
+        "second_chance": True,
+        "machine": MACHINE,
+        "balancer": {"version": "1.0", "packet_filter": "nftables"},
+        "versions": {"Linux": "6.12"},
+    }
     return about | {"lanes": {"wlc": figures()}} | changes
 
 
@@ -96,6 +104,12 @@ def test_a_run_of_some_scenarios_replaces_only_their_rows() -> None:
     first, second = report.origins(data["scenarios"])
     assert first.endswith("(`a`, `b`).")
     assert second.startswith("Measured 2026-02-02")
+
+
+def test_rows_of_one_day_are_told_apart_by_version_and_packet_filter() -> None:
+    old, new = report.origins({"a": row(balancer={"version": "0.9", "packet_filter": "iptables-legacy"}), "b": row()})
+    assert "pyminuteman 0.9 with iptables-legacy" in old
+    assert "pyminuteman 1.0 with nftables" in new
 
 
 @pytest.mark.parametrize(

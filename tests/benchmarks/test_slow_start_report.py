@@ -26,7 +26,12 @@ def lane(*, flood_at: int | None = None, silent_from: int = SECONDS_AFTER_JOININ
 
 def results(ours_slowly: dict[str, Any]) -> dict[str, Any]:
     lanes = dict.fromkeys(SLOW_START_LANES, lane()) | {"wlc-slow": ours_slowly}
-    return {"machine": MACHINE, "versions": {"Linux": "6.12"}, "lanes": lanes}
+    return {
+        "machine": MACHINE,
+        "balancer": {"version": "1.0", "packet_filter": "nftables"},
+        "versions": {"Linux": "6.12"},
+        "lanes": lanes,
+    }
 
 
 def test_an_answer_counts_in_the_second_in_which_its_request_began() -> None:
