@@ -72,3 +72,10 @@ def test_pages_name_the_packages_of_this_version() -> None:
 
 def test_the_changelog_begins_with_this_version() -> None:
     assert re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())[0] == __version__
+
+
+def test_every_earlier_release_has_its_date() -> None:
+    _, *earlier = re.findall(r"(?m)^## (.*)", (ROOT / "CHANGELOG.md").read_text())
+    assert earlier
+    for heading in earlier:
+        assert re.fullmatch(r"[\d.]+ \(\d{4}-\d\d-\d\d\)", heading)
