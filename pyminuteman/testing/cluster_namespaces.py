@@ -27,6 +27,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self
 
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.owned_namespaces import CommandFailedError, run_command, run_lines, sweep, thread_inside
 from pyminuteman.testing.processes import search_path
@@ -267,6 +268,8 @@ def why_no_cluster_namespaces() -> str | None:
     """The reason why :class:`ClusterNamespaces` is unavailable here, or None."""
     if os.geteuid() != 0:
         return "not root: it takes CAP_SYS_ADMIN to make network namespaces"
+    if not Privileges.now().may(Capability.SYS_ADMIN):
+        return "root lacks CAP_SYS_ADMIN here, which it takes to make network namespaces"
     missing = [command for command in ("ip", "bridge") if shutil.which(command, path=search_path()) is None]
     if missing:
         return f"no {' and no '.join(missing)} command: install iproute2"

@@ -11,8 +11,10 @@ ends without one, its console is shown.
 
 from __future__ import annotations
 
+import functools
 import os
 import pathlib
+import subprocess
 import sys
 from collections.abc import Sequence
 from typing import Unpack
@@ -56,7 +58,19 @@ def available() -> str | None:
     if uml_registers.needed() and uml_registers.compiler() is None:
         return "user-mode-linux cannot run on this CPU (AMX) without a small fix that needs a C \
 compiler: no cc (try: apt-get install --no-install-recommends gcc libc6-dev)"
+    if b"User Mode Linux" in pathlib.Path("/proc/cpuinfo").read_bytes():
+        return "user-mode-linux cannot run inside itself"
+    if not _may_trace():
+        return "user-mode-linux cannot run: it needs ptrace, which is forbidden here (try: docker run --cap-add SYS_PTRACE)"
     return None
+
+
+@functools.cache
+def _may_trace() -> bool:
+    """Whether a child may call ptrace(PTRACE_TRACEME), as each process of a guest does."""
+    program = "import ctypes; raise SystemExit(ctypes.CDLL(None).ptrace(0, 0, 0, 0))"
+    command = [sys.executable, "-I", "-S", "-c", program]
+    return subprocess.run(command, capture_output=True, check=False, timeout=60).returncode == 0  # noqa: S603
 
 
 class Guest(AnyGuest):

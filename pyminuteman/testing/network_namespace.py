@@ -110,5 +110,5 @@ def _try_ipvs() -> str | None:
         with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as control:
             control.setsockopt(socket.IPPROTO_IP, _IP_VS_SO_SET_ADD, service)
     except OSError as error:
-        return f"its kernel has no IPVS (adding a service: {error.strerror})"
+        return f"its kernel has no IPVS (adding a service: {error.strerror}; try: modprobe ip_vs)"
     return None

@@ -1,6 +1,6 @@
 """pytest plugin: tests marked `kernel` run where the kernel has IPVS, each in an empty netns.
 
-That is this machine if it has IPVS, else one user-mode-linux guest for the whole run, or one in QEMU on request. An inner
+That is one user-mode-linux guest for the whole run, or this machine if no guest can boot here, or QEMU on request. An inner
 pytest runs them (see `pytest_kernel_inner`), and the outer one logs each report as its own. If --kernel names a guest, tests
 marked `any_kernel` run there too: they need no IPVS, but check something in which kernels differ.
 
@@ -57,7 +57,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the --kernel options."""
     group = parser.getgroup("kernel", "tests marked `kernel`")
     group.addoption("--kernel", choices=("auto", *_PLACES), default="auto",
-                    help="where to run them; auto: the host if it has IPVS, else user-mode-linux")  # fmt: skip
+                    help="where to run them; auto: user-mode-linux if it can run, else the host")  # fmt: skip
     group.addoption("--kernel-timeout", type=float, default=7200.0, metavar="SECONDS",
                     help="for all of them together, boots included (default 7200)")  # fmt: skip
     group.addoption("--kernel-test-timeout", type=float, default=600.0, metavar="SECONDS",
@@ -224,7 +224,8 @@ class _OuterRun:
         wanted = self._config.getoption("--kernel")
         checks = {"host": why_no_host_ipvs, "uml": kernel_guest.available, "qemu": qemu_guest.available}
         reasons = []
-        for place in ("host", "uml") if wanted == "auto" else (wanted,):
+        # The guest comes first, because a test can do no harm there.
+        for place in ("uml", "host") if wanted == "auto" else (wanted,):
             reason = checks[place]()
             if reason is None:
                 self._place = place

@@ -25,9 +25,10 @@ from pyminuteman.vips.desired import DesiredState
 from tests.controller.test_reconciler import MANAGED, WEB, Kernel, state, vip
 from tests.support.descriptors import nothing_left_open, open_descriptors
 from tests.support.host_namespaces import Inside
+from tests.support.tools import needs, root
 from tests.support.waiting import until_async
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="not root: it takes CAP_SYS_ADMIN to make network namespaces")
+pytestmark = needs(root())
 
 
 @pytest.fixture

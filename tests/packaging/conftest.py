@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.containment import online
 from tests.support.shared import once
 from tests.support.tools import tool
 
@@ -28,7 +29,7 @@ def _release(directory: Path) -> None:
         if name and (ROOT / name).is_file() and not name.startswith("benchmarks/"):
             (copy / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(ROOT / name, copy / name)
-    run(sys.executable, copy / "tools/make_dist.py", directory, "--no-isolation")
+    run(*online(), sys.executable, copy / "tools/make_dist.py", directory, "--no-isolation")
     shutil.rmtree(copy)
 
 

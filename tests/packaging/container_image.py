@@ -21,6 +21,7 @@ from benchmarks.sources.engine_restart import two_hosts
 from pyminuteman.testing.docker_engine import why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.packaging.conftest import ROOT, run
+from tests.support.containment import online
 from tests.support.documents import typed
 from tests.support.tools import needs, tool
 from tests.support.waiting import until
@@ -52,7 +53,7 @@ def builder(directory: Path) -> Iterator[list[str]]:
     script = (
         f"mount -t tmpfs none /run; [ ! -d /etc/docker ] || mount -t tmpfs none /etc/docker; exec dockerd {options} {places}"
     )
-    apart = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    apart = [*online(), "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     with log.open("wb") as output, subprocess.Popen([*apart, "sh", "-ec", script], stdout=output, stderr=output) as process:
         try:
             until(lambda: "API listen" in log.read_text(), log.read_text, SECONDS)
@@ -75,7 +76,7 @@ def test_the_documented_steps_work(tmp_path_factory: pytest.TempPathFactory, req
     require_guest(request.config)
     directory = tmp_path_factory.mktemp("image")
     trust = f"--customize-hook=upload {AUTHORITIES} /etc/authorities.crt"  # an index of packages may be a local mirror
-    run(tool("mmdebstrap"), "--variant=apt", "--dpkgopt=force-unsafe-io", trust, "bookworm", directory / "base.tar")
+    run(*online(), tool("mmdebstrap"), "--variant=apt", "--dpkgopt=force-unsafe-io", trust, "bookworm", directory / "base.tar")
     image = build(directory, directory / "base.tar")
     guest = [sys.executable, "-m", "pyminuteman.testing.kernel_guest", "--mem", "3G", "--timeout", "900"]
     run(*guest, "--rw", directory, "--rw", ROOT, "--", sys.executable, "-m", __name__, image)

@@ -20,6 +20,7 @@ from pyminuteman import __version__
 from pyminuteman.testing.kernel_guest import run_in_guest
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.packaging.conftest import ROOT, run
+from tests.support.containment import online
 from tests.support.documents import typed
 from tests.support.tools import needs, root, tool
 
@@ -42,7 +43,8 @@ def debian(suite: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pat
     left_out = [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")]
     keep_lists = "--skip=cleanup/apt/lists"
     run(
-        tool("mmdebstrap"), "--variant=apt", "--include=python3-venv,passwd", "--dpkgopt=force-unsafe-io", *left_out,
+        *online(), tool("mmdebstrap"),
+        "--variant=apt", "--include=python3-venv,passwd", "--dpkgopt=force-unsafe-io", *left_out,
         keep_lists, suite, directory,
     )  # fmt: skip
     (directory / "etc/resolv.conf").write_bytes(Path("/etc/resolv.conf").read_bytes())
@@ -57,7 +59,7 @@ def shell(debian: Path) -> Shell:
     own = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C.UTF-8"}
 
     def answer(command: str) -> str:
-        done = subprocess.run([*inside, "sh", "-ec", command], capture_output=True, text=True, check=False, env=own)
+        done = subprocess.run([*online(), *inside, "sh", "-ec", command], capture_output=True, text=True, check=False, env=own)
         assert done.returncode == 0, (command, done.stdout[-3000:], done.stderr[-3000:])
         return done.stdout
 
@@ -71,7 +73,9 @@ def installed(shell: Shell) -> set[str]:
 def test_the_wheel_needs_no_other_packages(suite: str, debian: Path, shell: Shell, wheel: Path) -> None:
     """It and what it requires are fetched beforehand: so nothing can be built."""
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "download", "-q", "--only-binary=:all:"]
-    run(*pip, f"--python-version={PYTHONS[suite]}", f"--dest={debian}/srv", f"pyminuteman[daemon] @ {wheel.as_uri()}")
+    run(
+        *online(), *pip, f"--python-version={PYTHONS[suite]}", f"--dest={debian}/srv", f"pyminuteman[daemon] @ {wheel.as_uri()}"
+    )
     shell("apt-get install -y --no-install-recommends systemd")
     assert not {"gcc", "libnl-3-200"} & installed(shell)
     by_hand = typed(ROOT / "docs/how-to/install-as-a-service.md", "By hand")
@@ -125,8 +129,6 @@ def test_podman(suite: str, debian: Path, shell: Shell, package: Path, request: 
     shutil.copy(package, debian / "srv/minuteman.deb")
     tools = "busybox-static curl iproute2 iptables procps"
     shell(f"apt-get install -y --no-install-recommends /srv/minuteman.deb podman {tools} dbus systemd")
-    shell("update-alternatives --set iptables /usr/sbin/iptables-legacy")  # the guest's kernel has no nftables
-    shell("update-alternatives --set ip6tables /usr/sbin/ip6tables-legacy")
     shell("systemctl mask console-getty getty-static getty@tty1 ssh keepalived ipvsadm timers.target")
     try:
         in_a_guest("tests.packaging.podman_as_typed", debian)
@@ -144,8 +146,6 @@ def test_two_docker_hosts(debian: Path, shell: Shell, package: Path, request: py
         f"apt-get install -y --no-install-recommends /srv/minuteman.deb docker.io {client} docker-compose {tools} "
         "dbus systemd-resolved"
     )
-    shell("update-alternatives --set iptables /usr/sbin/iptables-legacy")  # the guest's kernel has no nftables
-    shell("update-alternatives --set ip6tables /usr/sbin/ip6tables-legacy")
     shell(
         "systemctl mask unbound unbound-resolvconf console-getty getty-static getty@tty1 ssh keepalived ipvsadm timers.target"
     )

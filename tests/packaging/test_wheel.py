@@ -14,6 +14,7 @@ import pytest
 
 from pyminuteman import __version__
 from tests.packaging.conftest import run
+from tests.support.containment import online
 from tests.test_public_api import promised
 
 EXPECTED = {
@@ -76,7 +77,7 @@ def environment(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def pip(environment: Path, *words: str) -> None:
     """This environment's, for another one: to give each its own takes longer than all else."""
-    run(sys.executable, "-m", "pip", "--disable-pip-version-check", "-q", "--python", environment / "python", *words)
+    run(*online(), sys.executable, "-m", "pip", "--disable-pip-version-check", "-q", "--python", environment / "python", *words)
 
 
 def test_the_wheel_bundles_its_libraries_and_public_modules(environment: Path) -> None:

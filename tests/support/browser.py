@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -96,7 +98,9 @@ def browser() -> Iterator[Browser]:
     ):
         options.add_argument(argument)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL", "performance": "ALL"})
-    driver = Chrome(options=options, service=ChromeService(shutil.which("chromedriver")))
+    # Chromium writes to its home directory, and the real one is read-only for tests.
+    environment = os.environ | {"HOME": os.environ.get("XDG_CACHE_HOME", str(Path.home()))}
+    driver = Chrome(options=options, service=ChromeService(shutil.which("chromedriver"), env=environment))
     try:
         yield Browser(driver)
     finally:

@@ -25,21 +25,29 @@ def own_namespace() -> Iterator[None]:
 
     Without the right to do that, it is a skip (under CI, a failure).
 
-    Change the namespace only from this thread. One of trio's worker threads that was busy at the start stays in the machine's
-    own namespace, and may later get the work of ``trio.Path`` or ``trio.run_process``.
+    Change the namespace only from this thread. One of trio's worker threads that was busy at the start stays in the previous
+    namespace, and may later get the work of ``trio.Path`` or ``trio.run_process``.
     """
     here = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        try:
-            fresh_network_namespace()
-        except OSError as error:
-            missing(f"the right to make a network namespace ({error})")
+        _enter_new_namespace()
+    except BaseException:
+        os.close(here)
+        raise
+    try:
         bring_idle_threads()
         yield
     finally:
         ctypes.CDLL(None, use_errno=True).setns(here, _CLONE_NEWNET)
         os.close(here)
         bring_idle_threads()
+
+
+def _enter_new_namespace() -> None:
+    try:
+        fresh_network_namespace()
+    except OSError as error:
+        missing(f"the right to make a network namespace ({error})")
 
 
 class Greeter:
@@ -95,7 +103,11 @@ class Inside:
 
     def __enter__(self) -> Self:
         self._thread.start()
-        self.run(lambda: None)
+        try:
+            self.run(_enter_new_namespace)
+        except BaseException:
+            self.__exit__()
+            raise
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -116,7 +128,6 @@ class Inside:
         return result.result(3 * PATIENCE_SECONDS)
 
     def _hold(self) -> None:
-        fresh_network_namespace()
         self.path = f"/proc/{os.getpid()}/task/{threading.get_native_id()}/ns/net"
         while (work := self._work.get()) is not None:
             work()

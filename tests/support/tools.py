@@ -8,6 +8,8 @@ from typing import NoReturn
 
 import pytest
 
+from pyminuteman._system.capabilities import Capability, Privileges
+
 
 def is_ci() -> bool:
     """Whether everything is expected to be there, and time to be had."""
@@ -20,8 +22,12 @@ def needs(reason: str | None) -> pytest.MarkDecorator:
 
 
 def root() -> str | None:
-    """None when this is root, else the reason for :func:`needs`."""
-    return None if os.geteuid() == 0 else "not root"
+    """None when this is root with its usual privileges, else the reason for :func:`needs`."""
+    if os.geteuid() != 0:
+        return "not root"
+    if not Privileges.now().may(Capability.SYS_ADMIN):
+        return "root lacks CAP_SYS_ADMIN here, as in a container without privileges"
+    return None
 
 
 def missing(what: str) -> NoReturn:
