@@ -12,17 +12,17 @@ SLOWEST := $(if $(filter-out false,$(CI)),--durations=25)
 BY_FILE := --dist loadfile --no-loadscope-reorder
 # Each worker that meets a kernel test boots a guest. More guests than cores starve their daemons, which then suspect each other.
 GUESTS ?= $(shell cores=$$(nproc); echo $$((cores < 8 ? cores : 8)))
-# On a fresh checkout, once, in two halves, and not by all workers at the same time. The run itself reports what cannot be collected.
-COLLECT := $(PYTEST) -p no:cacheprovider --collect-only >/dev/null
-COMPILE_TESTS := [ -d tests/vips/__pycache__ ] || { $(COLLECT) --ignore-glob='tests/[a-i]*' & $(COLLECT) --ignore-glob='tests/[!a-i]*'; wait; }
 
 # What must be covered to the last branch: the modules without clock, socket or C, which call themselves pure.
 PURE = $(shell grep -rlw --include='*.py' --exclude-dir=cli --exclude-dir=testing Pure pyminuteman)
 # Only these tests count for coverage. A test that runs in real time, or draws its input, reaches some branches in one run and not in the next.
 REPEATABLE := not slow and not trio and not hypothesis
 
-# A test with the mark second_kernel runs on the first one too, unless it is a test of QEMU itself.
-LONG_TIER := long and (kernel or not second_kernel)$(if $(ONLY), and ($(ONLY)))
+# The compact kernel set is here too, because `make test` may have run it without nftables. The tests of QEMU itself are not.
+LONG_TIER := (kernel or any_kernel or long and not second_kernel)$(if $(ONLY), and ($(ONLY)))
+# pytest imports every file that it is given, so a run of a few tests names their files.
+COMPACT_KERNEL_SET := tests/contracts $(addprefix tests/kernel/test_,ipvsadm_parity.py traffic.py daemon_cluster.py)
+SECOND_KERNEL_SET = tests/contracts $(shell grep -rl --include='test_*.py' --exclude-dir=contracts mark.second_kernel tests)
 
 # What a wheel is built from. The whole checkout would send the engine its virtual environment and guest kernels too.
 IMAGE_SOURCES := pyproject.toml setup.py MANIFEST.in README.md LICENSE NOTICE contrib csrc docs/man pyminuteman tools
@@ -46,17 +46,18 @@ quick: ## the tests that need no kernel and do not wait, in a minute
 
 coverage: ## checks that the tests reach every branch of the pure modules, in a minute or two
 	@tools/install.sh test
-	@$(COMPILE_TESTS)
 	@$(VENV)/python -m coverage erase
 	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(PYTEST) -q --numprocesses 2 --dist loadfile -m "$(REPEATABLE)" $(SLOWEST)
 	@$(VENV)/python -m coverage combine -q
 	@$(VENV)/python -m coverage report --include=$$(echo $(PURE) | tr ' ' ,) --fail-under=100 --skip-covered
 
-test: coverage ## the tests that do not depend on the machine's speed, and a compact set on a real kernel
-	@$(PYTEST) -q --numprocesses 4 $(BY_FILE) -m "not long and not kernel and not ($(REPEATABLE))" $(SLOWEST) $(ARGS)
-	@$(PYTEST) -q -m "kernel and not long" tests/contracts tests/kernel $(SLOWEST) $(ARGS)
+test: ## the tests that do not depend on the machine's speed, and a compact set on a real kernel
+	@tools/install.sh test
+	@$(PYTEST) -q --numprocesses 4 $(BY_FILE) -m "not long and not kernel" $(SLOWEST) $(ARGS)
+	@$(PYTEST) -q -m "kernel and not long" $(COMPACT_KERNEL_SET) $(SLOWEST) $(ARGS)
 
 test-all: test ## every test: `make test`, and then real servers, Docker, a browser, packaging, sanitizers and a second kernel
+	@$(MAKE) --no-print-directory coverage
 	@$(MAKE) --no-print-directory test-long
 	@$(MAKE) --no-print-directory test-qemu
 
@@ -64,12 +65,12 @@ test-long: ## what `make test-all` adds on the first kernel, or a part of it: ma
 	@tools/install.sh dev
 	@tools/fetch_consul.sh
 	@tools/fetch_network_manager.sh
-	@$(PYTEST_TWICE) -q --numprocesses $(GUESTS) $(BY_FILE) -m "$(LONG_TIER)" $(SLOWEST) $(ARGS)
+	@$(PYTEST_TWICE) -q --kernel=uml --kernel-required --numprocesses $(GUESTS) $(BY_FILE) -m "$(LONG_TIER)" $(SLOWEST) $(ARGS)
 
-test-qemu: ## the tests with the mark second_kernel, on Debian's own kernel, which has several CPUs and nftables
+test-qemu: ## the tests with the mark second_kernel, on Debian's own kernel, which has two processors and another version
 	@tools/install.sh qemu
 	@echo "QEMU emulates a machine: it takes half a minute to boot and to find the tests, before the first one ends" >&2
-	@$(PYTEST_TWICE) --kernel=qemu --kernel-required -m second_kernel $(SLOWEST) $(ARGS)
+	@$(PYTEST_TWICE) --kernel=qemu --kernel-required -m second_kernel $(SECOND_KERNEL_SET) $(SLOWEST) $(ARGS)
 
 test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed, and the image; half an hour, as root
 	@tools/install.sh dev
@@ -126,7 +127,6 @@ bench-kubernetes: ## how soon the kernel has what a Kubernetes API says, beside 
 
 bench-failures: ## failed requests when a backend goes bad, and the share of one that joins, beside HAProxy and keepalived
 	@tools/install.sh bench
-	@tools/fetch_guest_kernel.sh
 	@$(VENV)/python benchmarks/failures/run.py $(ARGS)
 
 bench-datapath: ## what a connection and a megabyte cost the processor: direct, through a VIP, through HAProxy
@@ -136,7 +136,6 @@ bench-datapath: ## what a connection and a megabyte cost the processor: direct, 
 
 bench-scale: ## idle cost and the time to notice a dead backend, up to 10,000 backends, beside HAProxy and keepalived; needs root
 	@tools/install.sh bench
-	@tools/fetch_guest_kernel.sh
 	@$(VENV)/python benchmarks/scale/run.py $(ARGS)
 
 docs: ## the manual as a site in build/docs, with search and the library's reference

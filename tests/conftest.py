@@ -1,4 +1,4 @@
-"""Settings of all tests: the import path, profiles of Hypothesis, the marks of the tiers, and the order of files."""
+"""Settings of all tests: their containment, profiles of Hypothesis, the marks of the tiers, and the order of files."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import shutil
 import signal
 import sys
 from collections import Counter
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -21,6 +21,8 @@ if str(ROOT) not in sys.path:
 from pyminuteman.health import this_host  # noqa: E402 - needs the path
 from pyminuteman.health.host_faults import HostFaults  # noqa: E402
 from tests import tiers  # noqa: E402
+from tests.support.containment import contain  # noqa: E402
+from tests.support.packet_filters import PACKET_FILTERS, host_with  # noqa: E402
 from tests.support.virtual_time import forbid_threads_under_a_jumping_clock  # noqa: E402
 
 # `make coverage` measures the workers from their first import. Programs that the tests start do not count.
@@ -56,8 +58,27 @@ LONGEST = (
 """Files that take a minute or more in a parallel run."""
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
+    results = filter(None, (config.getoption(name, None) for name in ("xmlpath", "basetemp", "log_file")))
+    contain([ROOT, *map(Path, config.getoption("kernel_rw", ())), *(Path(name).parent for name in results)])
     forbid_threads_under_a_jumping_clock()
+
+
+@pytest.fixture(scope="module", params=PACKET_FILTERS)
+def packet_filter(request: pytest.FixtureRequest) -> Iterator[str]:
+    """Run a test with nftables. With the mark ``iptables``, it also runs with both variants of iptables.
+
+    The host stays as it is between the tests of a file, so either all of them use this fixture, or none.
+    """
+    with host_with(request.param) as engine:
+        yield engine
+
+
+@pytest.fixture
+def iptables_legacy() -> Iterator[None]:
+    """For a test of something that only iptables-legacy has or needs."""
+    with host_with("iptables-legacy"):
+        yield
 
 
 @pytest.fixture(autouse=True)
@@ -84,6 +105,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    items[:] = filter(tiers.runs_with_its_packet_filter, items)
     for item in items:
         if tiers.is_long(item):
             item.add_marker("long")
@@ -91,8 +113,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker("slow")
         if tiers.is_batch(item):
             item.add_marker("batch")
-        if tiers.needs_second_kernel(item):
-            item.add_marker("second_kernel")
         if item.name == "runTest":  # a state machine of Hypothesis, which its plugin does not mark
             item.add_marker("hypothesis")
     if hasattr(config, "workerinput"):
@@ -101,13 +121,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         _order_files(items)
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    report = yield
-    if report.skipped and tiers.is_forgotten(item, str(report.longrepr)):
-        report.outcome = "failed"
-        report.longrepr = "This test needs nftables, and would run on no kernel. Give it the mark second_kernel."
-    return report
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Give each reason for a skip once. pytest's own list has a line for each test, which nobody reads."""
+    by_reason: dict[str, list[str]] = {}
+    for report in terminalreporter.stats.get("skipped", ()):
+        _, _, reason = report.longrepr
+        by_reason.setdefault(reason.removeprefix("Skipped: "), []).append(report.nodeid.partition("::")[0])
+    for reason, paths in by_reason.items():
+        files = ", ".join(sorted({path.removeprefix("tests/") for path in paths}))
+        terminalreporter.write_line(f"{len(paths)} skipped: {reason}\n    in {files}")
 
 
 def _order_files(items: list[pytest.Item]) -> None:

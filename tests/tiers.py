@@ -1,4 +1,4 @@
-"""Which tests `make quick` and `make test` leave out, and which need the second kernel. `make test-all` runs them all.
+"""Which tests `make quick` and `make test` leave out, and which also run with iptables. `make test-all` runs them all.
 
 A test is marked ``long`` by what it needs, and never because it is slow or has failed. Paths are prefixes of test ids, without
 ``tests/``. A single test of a file can also carry the mark itself.
@@ -45,8 +45,6 @@ REAL_SERVERS = frozenset({"shared_etcd", "own_etcd", "running_dockerd", "real_co
 """Fixtures that start a server."""
 REAL_SIDES = {"contracts/test_store.": "etcd", "sources/test_docker.": "dockerd", "sources/test_kubernetes.": "real"}
 """Suites that a double and a real server both pass, each with the parameter that stands for the server."""
-NFTABLES = frozenset({"nft", "nftables", "iptables-nft", "ip6tables-nft"})
-"""Values of a parameter that ask for nftables, which the first kernel lacks."""
 
 
 def name_of(item: pytest.Item) -> str:
@@ -80,18 +78,7 @@ def is_batch(item: pytest.Item) -> bool:
     return is_long(item) and name_of(item).startswith(BATCH) and not item.get_closest_marker("kernel")
 
 
-def needs_second_kernel(item: pytest.Item) -> bool:
-    """Whether a test on a real kernel has a parameter that names nftables, its own or that of a fixture."""
-    if not (item.get_closest_marker("kernel") or item.get_closest_marker("any_kernel")):
-        return False
-    if item.get_closest_marker("first_kernel_only"):
-        return False
-    values = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    return any(isinstance(value, str) and value in NFTABLES for value in values)
-
-
-def is_forgotten(item: pytest.Item, skip_reason: str) -> bool:
-    """Whether a test is skipped for want of nftables, and the second kernel does not run it either."""
-    if item.get_closest_marker("second_kernel") or item.get_closest_marker("first_kernel_only"):
-        return False
-    return bool(item.get_closest_marker("kernel")) and "no nftables" in skip_reason
+def runs_with_its_packet_filter(item: pytest.Item) -> bool:
+    """Every case of the fixture ``packet_filter`` runs with nftables, and those with the mark ``iptables`` with the others."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    return parameters.get("packet_filter", "nft") == "nft" or item.get_closest_marker("iptables") is not None

@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -42,13 +41,10 @@ def two_hosts(directory: Path) -> Iterator[tuple[DaemonCluster, Dockerd]]:
     Args:
         directory: An empty one.
     """
-    (programs := directory / "programs").mkdir()
-    for name in ("iptables", "ip6tables"):
-        (programs / name).symlink_to(shutil.which(f"{name}-legacy") or name)
     with ExitStack() as stack:
         subprocess.run(["mount", "-t", "cgroup2", "none", "/sys/fs/cgroup"], check=True)
         stack.callback(subprocess.run, ["umount", "/sys/fs/cgroup"], check=True)
-        path = f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         stack.enter_context(patch.dict(os.environ, PATH=path))
         cluster = stack.enter_context(DaemonCluster(2, directory))
         engine = stack.enter_context(open_dockerd(cluster.netns(0)))

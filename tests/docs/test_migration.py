@@ -27,7 +27,7 @@ ipvsadm -R <<'END'
 -A -t 11.1.2.3:80 -s wlc
 -a -t 11.1.2.3:80 -r 10.0.0.77:80 -m -w 1
 END
-iptables-legacy -w -t nat -I POSTROUTING -m ipvs --ipvs --vdir ORIGINAL --vmethod MASQ \
+iptables -w -t nat -I POSTROUTING -m ipvs --ipvs --vdir ORIGINAL --vmethod MASQ \
     -m comment --comment Minuteman-IPVS-IPTables-masquerade-rule -j MASQUERADE
 """
 # The recording is of an agent at another address; its task is a server that says hello.
@@ -59,7 +59,7 @@ def move_from_keepalived(directory: Path, system: Path | None = None) -> None:
 
 def move_from_dcos_net(directory: Path, system: Path | None = None) -> None:
     """Likewise."""
-    words = WORDS | {"iptables -w": "iptables-legacy -w", "systemctl disable --now dcos-net": "true"}
+    words = WORDS | {"systemctl disable --now dcos-net": "true"}
     with Machines(["agent1", "agent2", "agent3"], directory, words, system=system) as machines:
         machines.prepare("agent1", LEFT_BY_DCOS_NET)
         state = directory / "state"
@@ -83,7 +83,7 @@ def test_each_check_that_replaces_one_of_keepalived_is_valid() -> None:
 
 @pytest.mark.kernel
 def test_state_left_by_dcos_net_is_taken_over(tmp_path: Path) -> None:
-    tool("iptables-legacy", "iptables")
+    tool("iptables")
     move_from_dcos_net(tmp_path)
 
 

@@ -14,9 +14,8 @@ from tests.conftest import ROOT
 from tests.support.documents import Step, blocks, steps, typed
 from tests.support.machines import Machines
 
-LEGACY = {f"iptables{verb}": f"iptables-legacy{verb}" for verb in ("-save", "-restore", " -t")}
-WORDS = {"10.0.0.": "10.61.0.", **LEGACY}
-"""The machines of the test have other addresses, and their kernel has no nftables."""
+WORDS = {"10.0.0.": "10.61.0."}
+"""The machines of the test have other addresses."""
 TABLE = r"""
 sed -i 's/10\.0\.0\./10.0.0./' examples/vips.d/web.toml
 minuteman ipvs import - <<'END'

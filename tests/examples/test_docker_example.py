@@ -24,7 +24,9 @@ from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.conftest import ROOT
 from tests.examples.docker_story import HOSTS, RESOLVER, tell
+from tests.support.containment import require_own_modules
 from tests.support.machines import Machines
+from tests.support.packet_filters import host_with
 from tests.support.systemd import Systemd
 from tests.support.tools import needs, tool
 from tests.support.waiting import PATIENCE_SECONDS
@@ -52,7 +54,7 @@ def engine(hosts: tuple[DaemonCluster, Dockerd]) -> Iterator[Dockerd]:
     hosts[1].remove_all()
 
 
-@pytest.mark.usefixtures("hosts")  # for its cgroups and its iptables
+@pytest.mark.usefixtures("hosts")  # for its cgroups
 def test_the_documented_steps_work(tmp_path: Path) -> None:
     words = {"10.0.0.": "10.61.0."}
     if subprocess.run(["docker", "compose", "version"], capture_output=True, check=False).returncode:
@@ -71,11 +73,12 @@ def test_the_documented_steps_work(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("hosts")
-def test_init_gives_the_real_unit_the_rights_that_it_needs() -> None:
+@pytest.mark.parametrize("kind", ["nft", "iptables-legacy"])
+def test_init_gives_the_real_unit_the_rights_that_it_needs(kind: str) -> None:
     """Without its drop-ins, the daemon could not open the engine's socket, nor add rules to iptables-legacy."""
     minuteman = (sys.executable, "-m", "pyminuteman")
     unit = Systemd(f"{' '.join(minuteman)} run --config /etc/minuteman/config.toml", settings=[f"WorkingDirectory={ROOT}"])
-    with ClusterNamespaces(1) as cluster, ExitStack() as stack:
+    with host_with(kind), ClusterNamespaces(1) as cluster, ExitStack() as stack:
         made = stack.enter_context(open_dockerd(f"/run/netns/{cluster.namespace(0)}"))
         stack.callback(made.remove_all)
         made.run("server", {"minuteman.name": "web"}, "-p", "80")
@@ -119,6 +122,7 @@ def _a_restart_loses_no_query(systemd: Systemd, client: socket.socket) -> None:
 
 
 def test_a_container_on_an_ipvlan_is_reached_at_its_own_address(engine: Dockerd) -> None:
+    require_own_modules()
     subprocess.run(["modprobe", "ipvlan"], check=True)
     engine.docker("network", "create", "--driver=ipvlan", "--subnet=10.9.0.0/24", "--opt=parent=uplink", "lan")
     engine.run("lan1", {"minuteman.vip": "tcp://11.0.0.9:80", "minuteman.port": "80"}, "--network=lan")

@@ -192,7 +192,6 @@ def test_rules_that_somebody_flushed_come_back_by_an_audit(firewall: VIPFirewall
     assert not firewall.audit(ALL)
 
 
-@pytest.mark.second_kernel
 def test_nft_rules_that_somebody_flushed_come_back_with_the_next_change() -> None:
     if reason := NftEngine().probe(PARTS):
         pytest.skip(reason)
@@ -204,7 +203,6 @@ def test_nft_rules_that_somebody_flushed_come_back_with_the_next_change() -> Non
     assert firewall.engine.read(PARTS) == more
 
 
-@pytest.mark.second_kernel
 def test_jumps_that_others_pushed_down_are_first_again() -> None:
     engine = IPTablesEngine()
     if reason := engine.probe(PARTS):
@@ -229,7 +227,6 @@ def test_removing_our_rules_keeps_foreign_ones(firewall: VIPFirewall) -> None:
     assert not firewall.remove()
 
 
-@pytest.mark.second_kernel
 def test_another_tool_takes_over_what_the_first_one_listed() -> None:
     for engine in (NftEngine(), IPTablesEngine()):
         if reason := engine.probe(PARTS):
@@ -305,7 +302,6 @@ def others(engine: Engine) -> None:
             subprocess.run(command, check=True)
 
 
-@pytest.mark.second_kernel
 def test_a_saved_ruleset_loads_after_the_chain_of_an_earlier_release_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     nft, parts = NftEngine(), Parts()
     if reason := nft.probe(parts):

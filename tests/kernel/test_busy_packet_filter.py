@@ -53,6 +53,7 @@ def _endless_wait_for_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("_endless_wait_for_the_lock")
 @pytest.mark.trio
+@pytest.mark.usefixtures("iptables_legacy")
 async def test_ipvs_does_not_wait_for_a_busy_packet_filter_and_no_connection_ends_at_the_host(tmp_path: Path) -> None:
     ip("link set lo up", "addr add 10.1.0.1/32 dev lo", "addr add 10.1.0.2/32 dev lo")
     here = f"/proc/{os.getpid()}/ns/net"

@@ -37,7 +37,7 @@ class Place:
 
     @property
     def iptables(self) -> str:
-        return "ip6tables-legacy" if ":" in self.vip else "iptables-legacy"
+        return "ip6tables" if ":" in self.vip else "iptables"
 
     def service(self, port: int) -> Service:
         return Service.tcp(self.vip, port, scheduler="rr")

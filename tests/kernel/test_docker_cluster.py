@@ -30,6 +30,7 @@ from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.conftest import ROOT
+from tests.support.containment import require_own_modules
 from tests.support.documents import typed
 from tests.support.tools import needs
 from tests.support.waiting import until
@@ -194,6 +195,7 @@ def asked_from(engine: Dockerd, name: str) -> set[str]:
 @pytest.fixture
 def br_netfilter() -> Iterator[None]:
     """The module changes every bridge of the kernel, so later tests must not find it loaded."""
+    require_own_modules()
     was_loaded = Path("/sys/module/br_netfilter").exists()
     subprocess.run(["modprobe", "br_netfilter"], check=True)
     yield

@@ -407,17 +407,17 @@ def test_a_holder_that_stops_forwarding_hands_over_and_names_the_fix(lan: Lan, h
 def test_replies_pass_the_firewall_of_docker(lan: Lan, holder: int) -> None:
     docker = "-N DOCKER-USER", "-N DOCKER-FORWARD", "-A FORWARD -j DOCKER-USER", "-P FORWARD DROP"
     removal = "-P FORWARD ACCEPT", "-D FORWARD -j DOCKER-USER", "-F DOCKER-USER", "-X DOCKER-USER", "-X DOCKER-FORWARD"
-    change, repair = ("; ".join(f"iptables-legacy -w {words}" for words in commands) for commands in (docker, removal))
+    change, repair = ("; ".join(f"iptables -w {words}" for words in commands) for commands in (docker, removal))
     with lan.changed(holder, change, repair):
         lan.wait_for_holder([holder])
 
 
 def test_a_firewall_that_stops_all_clients_moves_the_address(lan: Lan, holder: int) -> None:
     rule = f"INPUT -i {DEVICE} -p tcp --dport 80 -j DROP"
-    with lan.changed(holder, f"iptables-legacy -A {rule}", f"iptables-legacy -D {rule}"):
+    with lan.changed(holder, f"iptables -A {rule}", f"iptables -D {rule}"):
         # The standbys allow only some clients, which is no fault. Otherwise neither would be fitter.
         allow = f"INPUT -i {DEVICE} -p tcp --dport 80 -s 192.0.2.0/24,203.0.113.0/24 -j ACCEPT"
-        change, repair = (f"iptables-legacy {verb} {allow}; iptables-legacy {verb} {rule}" for verb in ("-A", "-D"))
+        change, repair = (f"iptables {verb} {allow}; iptables {verb} {rule}" for verb in ("-A", "-D"))
         first, second = lan.others(holder)
         with lan.changed(first, change, repair), lan.changed(second, change, repair):
             successor = lan.wait_for_holder([first, second])

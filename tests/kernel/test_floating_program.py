@@ -1,7 +1,6 @@
-"""A program that holds a floating address, on each packet filter. nftables has IPVS beside it only under `make test-qemu`.
+"""A program that holds a floating address, on each packet filter.
 
-The node runs in the test's own process, and one other namespace is the switch, the client and the backend. Daemons would take
-minutes to start in QEMU.
+The node runs in the test's own process, and one other namespace is the switch, the client and the backend.
 """
 
 from __future__ import annotations
@@ -17,12 +16,11 @@ from typing import Any
 import pytest
 
 from pyminuteman import VIP, Backend, open_node
-from pyminuteman.host.filter.firewall import NftEngine
-from pyminuteman.host.setup import HostSettings
 from pyminuteman.node.node import BlockingNode
 from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.owned_namespaces import run_command, run_lines, thread_inside
 from tests.support.lan import DEVICE, Greeter, Observer, mac_of
+from tests.support.packet_filters import require_nftables
 from tests.support.patience import PATIENT_NODE
 from tests.support.waiting import until
 
@@ -32,7 +30,7 @@ FLOATING, NODE, PEER, OUTSIDE = "192.0.2.10", "192.0.2.1", "192.0.2.2", "192.0.2
 SECONDS = 240
 WALLS = {
     "nft": "nft 'table inet wall { chain input { type filter hook input priority 0; iifname lan0 tcp dport 80 drop; }; }'",
-    "iptables": "iptables-legacy -w -A INPUT -i lan0 -p tcp --dport 80 -j DROP",
+    "iptables": "iptables -w -A INPUT -i lan0 -p tcp --dport 80 -j DROP",
 }
 PEER_PROGRAM = """
 import sys
@@ -92,6 +90,7 @@ def assert_wall_is_reported(node: BlockingNode, engine: str) -> None:
     until(lambda: problem in str(node.status().problems), lambda: str(node.status().problems), SECONDS)
 
 
+@pytest.mark.usefixtures("iptables_legacy")
 def test_outside_clients_reach_the_vip_and_no_other_port_on_iptables(tmp_path: Path, outside: str) -> None:
     with thread_inside(outside):
         backend, observer = Greeter("backend", OUTSIDE, 8080), Observer(ipv6=False)
@@ -108,10 +107,8 @@ def test_outside_clients_reach_the_vip_and_no_other_port_on_iptables(tmp_path: P
         assert observer.ask(FLOATING) == set()
 
 
-@pytest.mark.second_kernel
 def test_a_standby_takes_over_and_opens_no_other_port_on_nftables(tmp_path: Path, outside: str) -> None:
-    if reason := NftEngine().probe(HostSettings().parts):
-        pytest.skip(f"this kernel has no nftables: {reason}")
+    require_nftables()
 
     def arguments(address: str) -> dict[str, Any]:
         settings = {"host": {"floating": [FLOATING], "masquerade": "nft"}, "cluster": {"insecure": True}, **PATIENT_NODE}

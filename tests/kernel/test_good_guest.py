@@ -1,4 +1,4 @@
-"""A daemon on a host that has other services, other MTUs and a firewall that is reloaded. nftables needs `make test-qemu`."""
+"""A daemon on a host that has other services, other MTUs and a firewall that is reloaded."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.host.filter import clamp, firewall
+from pyminuteman.host.filter import clamp
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service, ServiceKey
 from pyminuteman.testing.daemon_cluster import DaemonCluster
@@ -24,17 +24,16 @@ from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, REFUSED
 from tests.support.listeners import end_listener
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.iptables]
 
 HELD = {4: "11.0.0.2", 6: "fd01::2"}
 """Addresses that another program has put on the host's uplink."""
-engines = pytest.mark.parametrize("engine", ["nft", "iptables"])
 
 
 class Site(BalancedHost):
     """Node FIRST has the backends. They tell each client its address and the MSS that they may send to it."""
 
-    engine = variant = ""
+    engine = ""
 
     def ip(self, node: int, *lines: str) -> None:
         for line in lines:
@@ -96,7 +95,7 @@ class Site(BalancedHost):
         self.run(FIRST, "sysctl", "-qw", "net.ipv6.conf.eth0.accept_redirects=0")
 
     def rules(self) -> str:
-        return self.run(HOST, *(("nft", "list", "ruleset") if self.engine == "nft" else (f"iptables{self.variant}-save",)))
+        return self.run(HOST, *(("nft", "list", "ruleset") if self.engine == "nft" else ("iptables-save",)))
 
     def load(self, text: str) -> None:
         """Replace the ruleset, as a firewall's reload does."""
@@ -106,7 +105,7 @@ class Site(BalancedHost):
             self.run(HOST, "nft", "-f", str(path))
         else:
             path.write_text(text or "*nat\nCOMMIT\n*filter\nCOMMIT\n*mangle\nCOMMIT\n")
-            self.run(HOST, f"iptables{self.variant}-restore", "-w", "60", str(path))
+            self.run(HOST, "iptables-restore", "-w", "60", str(path))
 
     def has_second_chance(self, port: int) -> bool:
         if self.engine == "nft":
@@ -130,17 +129,14 @@ class Site(BalancedHost):
 
 
 @pytest.fixture
-def new_site(tmp_path: Path) -> Iterator[Callable[..., Site]]:
+def new_site(packet_filter: str, tmp_path: Path) -> Iterator[Callable[..., Site]]:
     with contextlib.ExitStack() as stack:
 
-        def make(engine: str, more: dict[str, str] | None = None) -> Site:
-            no_nft = firewall.NftEngine().probe(HostSettings().parts)
-            if engine == "nft" and no_nft:
-                pytest.skip(f"this kernel has no nftables: {no_nft}")
-            settings = {"host.masquerade": engine, "health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16", **(more or {})}
+        def make(more: dict[str, str] | None = None) -> Site:
+            settings = {"health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16", **(more or {})}
             settings["ipvs.audit_seconds"] = "3600"  # nothing here may have to wait for an audit
             site = Site(stack.enter_context(DaemonCluster(SIZE, tmp_path, settings=settings, ipv6=True)), stack)
-            site.engine, site.variant = engine, "-legacy" if no_nft else ""
+            site.engine = packet_filter
             site.mirror(FIRST, 8080)
             site.mirror(HOST, 22)
             return site
@@ -148,9 +144,9 @@ def new_site(tmp_path: Path) -> Iterator[Callable[..., Site]]:
         yield make
 
 
-@pytest.mark.parametrize(("engine", "announce"), [("nft", "none"), ("iptables", "none"), ("iptables", "address")])
-def test_adoption_changes_nothing_at_an_address_of_others(new_site: Callable[..., Site], engine: str, announce: str) -> None:
-    site = new_site(engine, {"ipvs.adopt": "desired", "host.announce": announce})
+@pytest.mark.parametrize("announce", ["none", "address"])
+def test_adoption_changes_nothing_at_an_address_of_others(new_site: Callable[..., Site], announce: str) -> None:
+    site = new_site({"ipvs.adopt": "desired", "host.announce": announce})
     site.route_replies_through_host()
     for address in HELD.values():
         site.add_service(address, 80)
@@ -176,9 +172,8 @@ def test_adoption_changes_nothing_at_an_address_of_others(new_site: Callable[...
     until(lambda: "as before not masqueraded: tcp 11.0.0.2:80" in json.dumps(site.cluster.ask(HOST, "/v1/status")["host"]))
 
 
-@engines
-def test_a_daemon_on_an_untidy_host(new_site: Callable[..., Site], engine: str) -> None:
-    site = new_site(engine, {"ipvs.adopt": "desired"})
+def test_a_daemon_on_an_untidy_host(new_site: Callable[..., Site]) -> None:
+    site = new_site({"ipvs.adopt": "desired"})
     # As an earlier release leaves them, with a service of `vips apply` and one of somebody else.
     site.ip(HOST, "link add minuteman up type dummy", f"address add {VIPS[4]}/32 dev minuteman")
     site.ip(HOST, f"address add {VIPS[6]}/128 dev minuteman nodad")
@@ -202,10 +197,10 @@ def test_a_daemon_on_an_untidy_host(new_site: Callable[..., Site], engine: str) 
     assert site.ask(HOST, VIPS[4], 25)[0] == site.address(HOST, 4)
     site.add_service(VIPS[4], 26)
     site.sees(VIPS[4], 26, site.address(HOST, 4))
-    if engine == "iptables":
+    if site.engine == "iptables":
         site.run(
             HOST,
-            f"iptables{site.variant}",
+            "iptables",
             *["-w", "-t", "mangle", "-A", "PREROUTING", "-p", "tcp", "--dport", "27", "-j", "MARK", "--set-mark", "7"],
         )
         site.add_service(VIPS[4], 0, mark=7)
@@ -230,9 +225,8 @@ def test_a_daemon_on_an_untidy_host(new_site: Callable[..., Site], engine: str) 
     check(81)
 
 
-@engines
-def test_doctors_advice_holds_and_a_watch_keeps_its_rules(new_site: Callable[..., Site], engine: str) -> None:
-    site = new_site(engine)
+def test_doctors_advice_holds_and_a_watch_keeps_its_rules(new_site: Callable[..., Site]) -> None:
+    site = new_site()
     site.route_replies_through_host()
     site.ip(FIRST, "link set eth0 mtu 9000")
     site.add_service(HELD[4], 80)
@@ -255,8 +249,8 @@ def test_doctors_advice_holds_and_a_watch_keeps_its_rules(new_site: Callable[...
     try:
         until(lambda: f"{HELD[4]} . 80" in site.rules() or "--ctorigdstport 80" in site.rules(), seconds=120)
         # A watch keeps only rules that it has seen. It looks at those of the VIPs first, so this repair shows that it has.
-        flush = f"iptables{site.variant} -w 60 -t mangle -F MINUTEMAN-RETRY"
-        site.run(HOST, *("nft flush table inet minuteman_retry" if engine == "nft" else flush).split())
+        flush = "iptables -w 60 -t mangle -F MINUTEMAN-RETRY"
+        site.run(HOST, *("nft flush table inet minuteman_retry" if site.engine == "nft" else flush).split())
         until(lambda: "restored those of the second chance" in read_log(), read_log)
         for times, ruleset in enumerate(("", exempting), 1):
             site.load(ruleset)
@@ -267,13 +261,12 @@ def test_doctors_advice_holds_and_a_watch_keeps_its_rules(new_site: Callable[...
         watch.wait()
 
 
-@engines
-def test_the_mss_is_clamped_in_a_managed_namespace(new_site: Callable[..., Site], engine: Any) -> None:
-    site = new_site(engine)
+def test_the_mss_is_clamped_in_a_managed_namespace(new_site: Callable[..., Site]) -> None:
+    site = new_site()
     site.ip(FIRST, "link set eth0 mtu 9000")
     site.ip(HOST, "link del box")  # like a container, it has one address, which backends can reach
     keys = [ServiceKey.tcp(vip, 80) for vip in VIPS.values()]
-    with HostSetup(HostSettings(announce="inside", masquerade=engine, ipv6=True), netns=site.cluster.netns(HOST)) as setup:
+    with HostSetup(HostSettings(announce="inside", ipv6=True), netns=site.cluster.netns(HOST)) as setup:
         setup.set_up()
         setup.before_ipvs(VIPS.values(), keys)
         for vip in VIPS.values():
@@ -287,6 +280,7 @@ def test_the_mss_is_clamped_in_a_managed_namespace(new_site: Callable[..., Site]
         assert site.ask(HOST, VIPS[4], 80)[1] <= 1460
 
 
+@pytest.mark.usefixtures("packet_filter")
 def test_without_the_clamps_module_all_else_works(monkeypatch: pytest.MonkeyPatch) -> None:
     keys = [ServiceKey.tcp(VIPS[4], 80)]
     with HostSetup(HostSettings(masquerade="iptables")) as setup:

@@ -23,12 +23,11 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.host.filter import firewall
-from pyminuteman.host.setup import HostSettings
 from pyminuteman.ipvs import Destination
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.vips.resolution import Reason
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost, Server
+from tests.support.packet_filters import with_iptables
 from tests.support.packets import icmp_error, udp
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -42,10 +41,6 @@ REPEAT_SECONDS = 0.99
 """A client's own timer repeats no SYN sooner."""
 TOTAL_RETRANSMISSIONS = struct.Struct("100xI")
 """``tcpi_total_retrans`` of ``struct tcp_info``."""
-
-
-def first_only(*values: object) -> object:
-    return pytest.param(*values, marks=pytest.mark.first_kernel_only)
 
 
 class MoodyServer(Server):
@@ -144,20 +139,17 @@ class Site(BalancedHost):
             self.cluster.signal(HOST, signal.SIGCONT)
 
 
-@pytest.fixture(scope="module", params=["nft", "iptables"])
-def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    no_nft = firewall.NftEngine().probe(HostSettings().parts)
-    if request.param == "nft" and no_nft:
-        pytest.skip(f"this kernel has no nftables: {no_nft}")
-    settings = {"host.masquerade": request.param, "ipvs.managed": "11.0.0.0/8,fd01::/16"}
+@pytest.fixture(scope="module")
+def site(packet_filter: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    settings = {"ipvs.managed": "11.0.0.0/8,fd01::/16"}
     with (
         DaemonCluster(SIZE, tmp_path_factory.mktemp("site"), settings=settings, ipv6=True) as cluster,
         contextlib.ExitStack() as stack,
     ):
         made = Site(cluster, stack)
-        made.engine = request.param
-        saving = tuple(f"{name}{'-legacy' if no_nft else ''}-save -t mangle" for name in ("iptables", "ip6tables"))
-        made.listings = ("nft list ruleset",) if request.param == "nft" else saving
+        made.engine = packet_filter
+        saving = ("iptables-save -t mangle", "ip6tables-save -t mangle")
+        made.listings = ("nft list ruleset",) if packet_filter == "nft" else saving
         cluster.start([HOST])
         cluster.wait_until(lambda: cluster.ask(HOST, "/v1/status"), "the daemon answers", 120)
         yield made
@@ -170,10 +162,10 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     ("version", "client", "place"),
     [
         (4, "host", "local"),
-        (6, "host", "remote"),
-        (4, "container", "remote"),
-        first_only(6, "container", "local"),
-        first_only(4, "outside", "remote"),
+        with_iptables(6, "host", "remote"),
+        with_iptables(4, "container", "remote"),
+        (6, "container", "local"),
+        (4, "outside", "remote"),
         (6, "outside", "local"),
     ],
 )
@@ -190,7 +182,7 @@ def test_a_backend_that_closes_at_once_is_passed_over_and_returns_by_itself(
     until(lambda: site.answers(sender, version, port).count(bad.name) == 3, "it has its share again")
 
 
-@pytest.mark.parametrize(("version", "client", "place"), [(6, "outside", "remote"), first_only(4, "container", "local")])
+@pytest.mark.parametrize(("version", "client", "place"), [(6, "outside", "remote"), with_iptables(4, "container", "local")])
 def test_a_frozen_backend_is_passed_over_until_it_answers(site: Site, version: int, client: str, place: str) -> None:
     node, sender = PLACES[place], CLIENTS[client]
     port, (bad, _) = site.vip(version, (node, SECOND), ROUND_ROBIN)
@@ -230,7 +222,6 @@ def test_a_trial_admits_exactly_one_connection(site: Site) -> None:
     assert sorted(names) == [""] + ["n2"] * 19
 
 
-@pytest.mark.first_kernel_only
 def test_the_command_and_the_metric_say_why_a_backend_is_passed_over(site: Site) -> None:
     port, (bad, _) = site.vip(4, (FIRST, SECOND))
     site.answers(HOST, 4, port, 20)
@@ -253,7 +244,6 @@ def test_the_command_and_the_metric_say_why_a_backend_is_passed_over(site: Site)
     until(lambda: says(metrics, r'minuteman_backends_excluded{reason="lagging"} [1-9]'), metrics)
 
 
-@pytest.mark.first_kernel_only
 def test_nothing_changes_without_the_second_chance_or_under_a_hashing_scheduler(site: Site) -> None:
     settings = f"{ROUND_ROBIN}\nsecond_chance = false", 'scheduler = "mh"\nflags = ["mh-port"]', ROUND_ROBIN
     vips = [site.vip(4, (FIRST, SECOND), more) for more in settings]
@@ -272,7 +262,6 @@ def test_nothing_changes_without_the_second_chance_or_under_a_hashing_scheduler(
         assert not any(Reason.LAGGING in text for text in site.events(port))
 
 
-@pytest.mark.first_kernel_only
 def test_a_hostile_client_gets_at_most_half_passed_over_and_cuts_no_connection(site: Site) -> None:
     nodes = (FIRST, SECOND, HOST, OUTSIDE)
     port, servers = site.vip(4, nodes, ROUND_ROBIN)
@@ -302,8 +291,7 @@ def test_a_hostile_client_gets_at_most_half_passed_over_and_cuts_no_connection(s
         assert [connection.recv(99).decode() for connection in held] == served_by
 
 
-@pytest.mark.parametrize(("version", "client"), [(4, "host"), (6, "container"), (4, "outside")])
-@pytest.mark.first_kernel_only
+@pytest.mark.parametrize(("version", "client"), [(4, "host"), with_iptables(6, "container"), (4, "outside")])
 def test_a_silent_port_is_rescued_before_the_client_repeats_its_syn(site: Site, version: int, client: str) -> None:
     """Only one connection meets the port, so no other client's repeated SYN can raise the alarm.
 
@@ -405,10 +393,10 @@ class Stream:
 @pytest.mark.parametrize(
     ("version", "client", "kind"),
     [
-        (4, "host", "one-way"),
+        with_iptables(4, "host", "one-way"),
         (6, "outside", "one-way"),
-        first_only(4, "container", "two-way"),
-        (6, "container", "two-way"),
+        (4, "container", "two-way"),
+        with_iptables(6, "container", "two-way"),
     ],
 )
 def test_a_dead_udp_server_loses_its_flow(site: Site, version: int, client: str, kind: str) -> None:
@@ -421,6 +409,7 @@ def test_a_dead_udp_server_loses_its_flow(site: Site, version: int, client: str,
 
 
 @pytest.mark.parametrize(("version", "client"), [(6, "host"), (4, "outside")])
+@pytest.mark.iptables
 def test_with_ops_a_dead_udp_server_loses_its_share(site: Site, version: int, client: str) -> None:
     """iptables does not masquerade these datagrams, so their ICMP errors miss this host, and it takes a check."""
     is_masqueraded = site.engine == "nft"
@@ -431,7 +420,7 @@ def test_with_ops_a_dead_udp_server_loses_its_share(site: Site, version: int, cl
     stream.wait_until_all_reach(stream.other, site.log)
 
 
-@pytest.mark.first_kernel_only
+@pytest.mark.iptables
 def test_with_ops_an_error_that_this_host_only_forwards_counts_too(site: Site) -> None:
     for node in (FIRST, SECOND):
         site.run(node, "ip", "route", "replace", "172.17.0.0/24", "via", site.address(HOST, 4))
@@ -440,7 +429,7 @@ def test_with_ops_an_error_that_this_host_only_forwards_counts_too(site: Site) -
     stream.wait_until_all_reach(stream.other, site.log)
 
 
-@pytest.mark.parametrize(("version", "client"), [first_only(4, "container"), (6, "host")])
+@pytest.mark.parametrize(("version", "client"), [with_iptables(4, "container"), (6, "host")])
 def test_a_dead_udp_server_on_this_host_loses_its_datagrams(site: Site, version: int, client: str) -> None:
     stream = Stream(site, version, CLIENTS[client], (HOST, SECOND), "ops")
     if stream.chosen != HOST:  # with nftables the flag is left out here, and the next flow gets the other backend
@@ -451,7 +440,8 @@ def test_a_dead_udp_server_on_this_host_loses_its_datagrams(site: Site, version:
     stream.wait_until_all_reach(SECOND, site.log)
 
 
-@pytest.mark.parametrize("version", [4, first_only(6)])
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.iptables
 def test_an_icmp_error_from_a_third_host_moves_nothing(site: Site, version: int) -> None:
     def report(reporter: int, stream: Stream) -> None:
         host = site.address(HOST, version)

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filter.firewall import IPTablesEngine, NftEngine, choose
+from pyminuteman.host.filter.firewall import IPTablesEngine
 from pyminuteman.host.filter.sets import Parts
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
@@ -27,10 +27,11 @@ from pyminuteman.ipvs import Destination, ForwardingMethod, IPVSTable, Scope, Se
 from tests.conftest import ROOT
 from tests.support.host_namespaces import Greeter, Inside, greeting
 from tests.support.kernel import ip
+from tests.support.packet_filters import PACKET_FILTERS, host_with, require_nftables
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
+pytestmark = pytest.mark.kernel
 
 VIP, VIP6 = "11.0.0.1", "fd01::1"
 WEB, WEB6 = Service.tcp(VIP, 80, scheduler="rr"), Service.tcp(VIP6, 80, scheduler="rr")
@@ -165,8 +166,7 @@ def test_traffic_routed_to_a_backend_keeps_its_source_address(table: IPVSTable) 
 
 def test_behind_ipvs_the_guard_needs_no_list(client: Inside, table: IPVSTable) -> None:
     """With nftables a set that is late, or lost, rejects nothing that IPVS serves; iptables has to stand in front of IPVS."""
-    if reason := NftEngine().probe(Parts()):
-        pytest.skip(f"this kernel has no nftables that can do it: {reason}")
+    require_nftables()
     with HostSetup(SETTINGS) as setup, Greeter("0.0.0.0", 22, b"ssh"):  # noqa: S104 - that is the point
         setup.set_up()
         setup.before_ipvs([VIP], [])
@@ -225,11 +225,10 @@ def ask(table: IPVSTable) -> Iterator[Ask]:
         yield lambda *vips: [client.run(partial(greeting, vip, 80)) for vip in vips]
 
 
-@pytest.fixture(params=["auto", "iptables"])
-def masquerading(request: pytest.FixtureRequest) -> HostSettings:
-    if request.param == "iptables" and choose("auto").name == "iptables":
-        pytest.skip("on this kernel auto is iptables")
-    return replace(SETTINGS, masquerade=request.param)
+@pytest.fixture(params=PACKET_FILTERS)
+def masquerading(request: pytest.FixtureRequest) -> Iterator[HostSettings]:
+    with host_with(request.param):
+        yield SETTINGS
 
 
 def test_services_of_others_keep_the_clients_address(ask: Ask, table: IPVSTable, masquerading: HostSettings) -> None:
@@ -316,7 +315,7 @@ def test_a_second_start_writes_nothing_and_an_audit_repairs(table: IPVSTable, tm
             assert not second.audit([VIP, VIP6], KEYS)
             assert (rules(), links(), (tmp_path / "host-undo.json").read_bytes()) == before
             ip("link del minuteman")
-            subprocess.run([tool("iptables-legacy"), "-F"], check=True)
+            subprocess.run([tool("nft"), "flush chain inet minuteman guard"], check=True)
             write_sysctl("net.ipv4.vs.expire_nodest_conn", "0")
             assert second.audit([VIP, VIP6], KEYS)
             assert rules() == before[0]
@@ -490,10 +489,12 @@ def unprivileged(directory: Path, capabilities: str, netns: str = "") -> subproc
     return subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
 
 
-def test_one_capability_is_enough(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", PACKET_FILTERS)
+def test_one_capability_is_enough(kind: str, tmp_path: Path) -> None:
     """CAP_NET_ADMIN; and CAP_NET_RAW where only iptables-legacy works."""
-    needed = "+net_admin" if not NftEngine().probe(Parts()) else "+net_admin,+net_raw"
-    done = unprivileged(tmp_path, f"-all,{needed}")
+    needed = "+net_admin,+net_raw" if kind == "iptables-legacy" else "+net_admin"
+    with host_with(kind):
+        done = unprivileged(tmp_path, f"-all,{needed}")
     assert (done.stdout, done.stderr) == (f"[]\n['{VIP}'] False 65534\nTrue\n", "")
 
 

@@ -24,7 +24,7 @@ from pyminuteman.testing.network_namespace import fresh_network_namespace
 from tests.support.kernel import ipvsadm
 from tests.support.strategies import ADDRESSES_V4, SCHEDULERS, tables
 
-pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
+pytestmark = pytest.mark.kernel
 
 MASQUERADE, ROUTE, TUNNEL = ForwardingMethod.MASQUERADE, ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL
 CHECKSUMS = (TunnelFlags.NONE, TunnelFlags.CHECKSUM, TunnelFlags.REMOTE_CHECKSUM)

@@ -28,7 +28,7 @@ from tests.support.descriptors import nothing_left_open
 from tests.support.kernel import ipvsadm
 from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
+pytestmark = pytest.mark.kernel
 
 WEB, A = Service.tcp("11.0.0.1", 80), Destination("10.0.0.1", 8080)
 

@@ -14,8 +14,6 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.host.filter.firewall import NftEngine
-from pyminuteman.host.setup import HostSettings
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, SECOND, SIZE, VIPS, BalancedHost
 from tests.support.patience import PATIENT_DAEMONS
@@ -63,11 +61,11 @@ class Log:
         )
 
 
-@pytest.mark.parametrize("engine", ["nft", "iptables"])
-def test_all_datagrams_arrive_after_daemons_come_and_go(engine: str, tmp_path: Path, stack: contextlib.ExitStack) -> None:
-    if engine == "nft" and (reason := NftEngine().probe(HostSettings().parts)):
-        pytest.skip(f"this kernel has no nftables: {reason}")
-    settings = PATIENT_DAEMONS | {"host.masquerade": engine, "ipvs.managed": "11.0.0.0/8,fd01::/16"}
+@pytest.mark.iptables
+def test_all_datagrams_arrive_after_daemons_come_and_go(
+    packet_filter: str, tmp_path: Path, stack: contextlib.ExitStack
+) -> None:
+    settings = PATIENT_DAEMONS | {"ipvs.managed": "11.0.0.0/8,fd01::/16"}
     cluster = stack.enter_context(DaemonCluster(SIZE, tmp_path, settings=settings, ipv6=True))
     host = BalancedHost(cluster, stack)
     logs = {(version, nodes): Log(host, stack, version, nodes) for version in VIPS for nodes in (REMOTE, MIXED)}
@@ -86,8 +84,8 @@ def test_all_datagrams_arrive_after_daemons_come_and_go(engine: str, tmp_path: P
             log.wait_for(TOGETHER if key in without_flag else SPREAD)
         until(lambda: [one["kind"] for one in cluster.ask(HOST, "/v1/status")["problems"]].count("ops") == len(without_flag))
 
-    alone = {(4, MIXED), (6, MIXED)} if engine == "nft" else set()
-    beside_a_node = alone if engine == "nft" else {(4, REMOTE)}
+    alone = {(4, MIXED), (6, MIXED)} if packet_filter == "nft" else set()
+    beside_a_node = alone if packet_filter == "nft" else {(4, REMOTE)}
     start(HOST)
     expect(alone)
     start(FIRST)

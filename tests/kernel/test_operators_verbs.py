@@ -260,7 +260,7 @@ def test_the_archive_has_what_a_diagnosis_needs(cluster: DaemonCluster, tmp_path
     assert "eth0" in files["network/addresses.txt"]
     assert VIP in files["network/device_routes.txt"]
     assert str(cluster.namespaces.address(0)).rpartition(".")[0].rpartition(".")[0] in files["network/routes.txt"]
-    assert "MINUTEMAN" in files["rules/iptables_legacy.txt"]
+    assert "table inet minuteman" in files["rules/nft.txt"]
 
     status = json.loads(files["api/status.json"])
     assert (status["node"]["name"], status["members"]["alive"]) == ("n0", 2)

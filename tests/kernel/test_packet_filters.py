@@ -1,7 +1,4 @@
-"""Every packet filter there is around IPVS, with real connections of this host and of another.
-
-User-mode-linux has iptables-legacy only; on the second kernel (`make test-qemu`) nothing of this is skipped.
-"""
+"""Every packet filter there is around IPVS, with real connections of this host and of another."""
 
 from __future__ import annotations
 
@@ -21,9 +18,9 @@ from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service
 from tests.support.host_namespaces import Greeter, Inside, greeting
 from tests.support.kernel import ip
-from tests.support.tools import tool
+from tests.support.tools import missing, tool
 
-pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
+pytestmark = pytest.mark.kernel
 
 VIP, VIP6 = "11.0.0.1", "fd01::1"
 WEB, WEB6 = Service.tcp(VIP, 80, scheduler="rr"), Service.tcp(VIP6, 80, scheduler="rr")
@@ -105,7 +102,7 @@ def remove_masquerade(how: str) -> None:
 @pytest.mark.parametrize("how", MASQUERADES)
 def test_masquerade_lets_answers_back(asks: dict[str, Ask], served: IPVSTable, how: str) -> None:
     if reason := MASQUERADES[how]():
-        pytest.skip(f"this kernel has no {how} masquerade: {reason}")
+        missing(f"{how} masquerade: {reason}")
     for ask in asks.values():
         assert {ask(VIP, 80), ask(VIP, 80)} == {"one", "two"}
         assert ask(VIP6, 80) == "six"
@@ -119,10 +116,11 @@ def test_masquerade_lets_answers_back(asks: dict[str, Ask], served: IPVSTable, h
 
 
 @pytest.mark.parametrize("how", MASQUERADES)
+@pytest.mark.second_kernel
 def test_many_clients_at_once(asks: dict[str, Ask], served: IPVSTable, how: str) -> None:
     """On several CPUs, where there are some: nobody's connection gets lost, and each is counted once."""
     if reason := MASQUERADES[how]():
-        pytest.skip(f"this kernel has no {how} masquerade: {reason}")
+        missing(f"{how} masquerade: {reason}")
     with ThreadPoolExecutor(4) as pool:
         # Each has a port of its own. The kernel may choose one twice, and IPVS then replaces the earlier connection's entry.
         answers = Counter(pool.map(lambda port: asks["here"](VIP, 80, source_port=port), range(20_000, 20_100)))
@@ -139,7 +137,7 @@ def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
         monkeypatch.setattr("pyminuteman.host.filter.tool.VARIANTS", (kind.removeprefix("iptables"),))
     chosen = firewall.NftEngine() if kind == "nft" else firewall.IPTablesEngine()
     if reason := chosen.probe(HostSettings().parts):
-        pytest.skip(f"host set-up cannot use {kind} on this kernel: {reason}")
+        missing(f"{kind} on this kernel: {reason}")
     return kind
 
 
@@ -157,6 +155,7 @@ def set_up(stack: ExitStack, engine: str, **more: bool) -> HostSetup:
 
 
 @pytest.mark.parametrize("engine", MASQUERADES, indirect=True)
+@pytest.mark.second_kernel
 def test_host_setup_masquerades_and_guards_with_each_packet_filter(engine: str, asks: dict[str, Ask]) -> None:
     with ExitStack() as stack:
         setup = set_up(stack, engine)
@@ -191,7 +190,7 @@ OTHERS = [*(("nft", others) for others in MASQUERADES), *((kind, kind) for kind 
 @pytest.mark.parametrize(("engine", "others"), OTHERS, indirect=["engine"])
 def test_the_bypass_keeps_host_ports_of_others_from_vips(engine: str, others: str, asks: dict[str, Ask]) -> None:
     if reason := add_host_port(others):
-        pytest.skip(f"this kernel has no {others} NAT: {reason}")
+        missing(f"{others} NAT: {reason}")
     with Greeter("10.6.0.1", 8081, b"container"):
         with ExitStack() as stack:
             set_up(stack, engine, portmap_bypass=False)

@@ -34,6 +34,7 @@ from pyminuteman.ipvs import (
 )
 from pyminuteman.ipvs.plan import select
 from pyminuteman.testing.network_namespace import fresh_network_namespace
+from tests.support.containment import require_own_modules
 from tests.support.kernel import ipvsadm, meddle
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -255,6 +256,7 @@ def unload() -> None:
 @pytest.fixture
 def removable() -> Iterator[None]:
     """All modules of IPVS are there again afterwards."""
+    require_own_modules()
     found = modules()
     if "ip_vs" not in found:
         pytest.skip("IPVS is built into this kernel: it cannot be unloaded")

@@ -1,7 +1,4 @@
-"""A node's reconciler keeps all its rule sets, beside chains like Docker's.
-
-The tests use nftables and iptables-nft where the kernel has them (`make test-qemu`), and otherwise iptables-legacy.
-"""
+"""A node's reconciler keeps all its rule sets, beside chains like Docker's."""
 
 from __future__ import annotations
 
@@ -40,7 +37,7 @@ from tests.support.kernel import ip
 from tests.support.tools import tool
 from tests.support.waiting import until_async
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.iptables, pytest.mark.usefixtures("packet_filter")]
 
 RULE_SETS = ("the VIPs", "the second chance", "the chain DOCKER-USER")
 
@@ -59,7 +56,7 @@ class Host:
         )
 
     def iptables(self, verb: str, text: str = "", *words: str, version: int = 4) -> str:
-        name = f"{'iptables' if version == 4 else 'ip6tables'}-{'nft' if self.has_nftables else 'legacy'}-{verb}"
+        name = f"{'iptables' if version == 4 else 'ip6tables'}-{verb}"
         return subprocess.run([tool(name), *words], input=text, capture_output=True, text=True, check=True).stdout
 
     def start_docker(self, *more: str, version: int = 4) -> None:
@@ -135,7 +132,6 @@ def host(tmp_path: Path) -> Host:
     return Host(tmp_path)
 
 
-@pytest.mark.second_kernel
 @pytest.mark.trio
 async def test_every_rule_set_is_back_after_a_flush_with_an_event(host: Host) -> None:
     async with host.serving(with_a_local_container(), vip(API, 2, 3)) as reconciler:

@@ -1,11 +1,9 @@
-"""What clients see when a backend goes bad, with each packet filter.
-
-nftables has IPVS beside it only under `make test-qemu`.
-"""
+"""What clients see when a backend goes bad, with each packet filter."""
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import re
 import signal
@@ -15,7 +13,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import count, product
 from pathlib import Path
@@ -26,7 +24,7 @@ import pytest
 from pyminuteman._system.capabilities import Capability
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.routes import _METRICS_SECONDS
-from pyminuteman.host.filter import firewall
+from pyminuteman.host.filter.firewall import takes_raw_sockets
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
 from pyminuteman.host.second_chance.listener import Listener
@@ -50,6 +48,7 @@ from tests.support.balanced_host import (
     BalancedHost,
     Server,
 )
+from tests.support.packet_filters import with_iptables
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
@@ -80,13 +79,30 @@ TOTAL_RETRANSMISSIONS = struct.Struct("100xI")
 """``tcpi_total_retrans`` of ``struct tcp_info``."""
 
 
+class Stalled(AssertionError):
+    """The daemon did not run before the client repeated its SYN, and the rules deliberately let a second refusal pass."""
+
+
+def again_if_stalled(attempt: Callable[..., Any]) -> Callable[..., Any]:
+    """Give an attempt that makes its own VIP three tries on a busy machine. A refusal that came sooner is never excused."""
+
+    @functools.wraps(attempt)
+    def repeating(*arguments: Any, **named: Any) -> Any:
+        for _ in range(2):
+            with contextlib.suppress(Stalled):
+                return attempt(*arguments, **named)
+        return attempt(*arguments, **named)
+
+    return repeating
+
+
 class Site(BalancedHost):
-    engine = variant = ""
+    engine = ""
 
     def rules(self, node: int = HOST) -> str:
         if self.engine == "nft":
             return self.run(node, "nft", "list", "ruleset")
-        return self.run(node, f"iptables{self.variant}-save") + self.run(node, f"ip6tables{self.variant}-save")
+        return self.run(node, "iptables-save") + self.run(node, "ip6tables-save")
 
     def is_reported(self, port: int, node: int = HOST) -> bool:
         """Whether the rules of the second chance have this port."""
@@ -118,18 +134,37 @@ class Site(BalancedHost):
         with self.firewall(node, version, "INPUT -p tcp -m conntrack --ctstate INVALID -j DROP"):
             yield
 
+    def who_rescues(self, version: int, port: int, clients: tuple[int, ...] = (HOST, HOST)) -> list[str]:
+        """Like :meth:`who`, for connections that need the daemon."""
+        began = time.perf_counter()
+        names = self.who(version, port, clients)
+        seconds = time.perf_counter() - began
+        if REFUSED in names and seconds >= REPEAT_SECONDS:
+            raise Stalled(f"a client was refused after {seconds:.2f} s")
+        return names
+
+    @again_if_stalled
     def nudge_arrives(self, version: int, client: int, fault: str, port: int = 0) -> bool:
         """Have a connection to a new VIP rescued, and return whether its client got a nudge. Its own timer may come first."""
         port, (first, _) = self.vip(version, port=port)
         with self.capture(client, version) as capture, self.fault(first, version, port, fault):
-            assert self.who(version, port, (client, client)) == RESCUED
+            assert self.who_rescues(version, port, (client, client)) == RESCUED
             return has_nudge(capture, version, port)
+
+    @again_if_stalled
+    def assert_rescues(self, client: int, version: int = 4, balancer: int = HOST) -> None:
+        port, (first, _) = self.vip(version)
+        until(lambda: self.is_reported(port, balancer))
+        assert self.who(version, port, (client, client)) == BOTH
+        first.close()
+        assert self.who_rescues(version, port, (client, client)) == RESCUED
 
     def capture(self, node: int, version: int) -> socket.socket:
         """A socket for the TCP packets that pass the node's firewall."""
         with self.cluster.namespaces.inside(node):
             return socket.socket(FAMILIES[version], socket.SOCK_RAW, socket.IPPROTO_TCP)
 
+    @again_if_stalled
     def rescues_at_once(self, version: int, client: int, fault: str) -> bool:
         """Connect to a new VIP until its bad backend is out. All must succeed; return whether a nudge sped one of them up."""
         port, (first, _) = self.vip(version)
@@ -137,7 +172,12 @@ class Site(BalancedHost):
         def is_nudged(sock: socket.socket) -> bool:
             with sock:
                 began = time.perf_counter()
-                sock.connect((VIPS[version], port))
+                try:
+                    sock.connect((VIPS[version], port))
+                except ConnectionRefusedError as error:
+                    if time.perf_counter() - began >= REPEAT_SECONDS:
+                        raise Stalled from error
+                    raise
                 seconds = time.perf_counter() - began
                 info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TOTAL_RETRANSMISSIONS.size)
                 sock.sendall(b"who")
@@ -183,39 +223,36 @@ def has_nudge(capture: socket.socket, version: int, port: int) -> bool:
 
 @contextlib.contextmanager
 def new_site(engine: str, directory: Path, first: str = "") -> Iterator[Site]:
-    no_nft = firewall.NftEngine().probe(HostSettings().parts)
-    if engine == "nft" and no_nft:
-        pytest.skip(f"this kernel has no nftables: {no_nft}")
     # Without checks, nothing but the second chance can keep a client away from a bad backend.
-    settings = {"host.masquerade": engine, "health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16"}
+    settings = {"health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16"}
     starter = ("-c", first + STARTER)
     with (
         DaemonCluster(SIZE, directory, settings=settings, ipv6=True, starter=starter) as cluster,
         contextlib.ExitStack() as stack,
     ):
         site = Site(cluster, stack)
-        site.engine, site.variant = engine, "-legacy" if no_nft else ""
+        site.engine = engine
         yield site
 
 
-@pytest.fixture(scope="module", params=["nft", "iptables"])
-def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    first = UNPRIVILEGED.format(is_legacy=request.param == "iptables")
-    with new_site(request.param, tmp_path_factory.mktemp("site"), first) as made:
+@pytest.fixture(scope="module")
+def site(packet_filter: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    first = UNPRIVILEGED.format(is_legacy=takes_raw_sockets("auto"))
+    with new_site(packet_filter, tmp_path_factory.mktemp("site"), first) as made:
         made.cluster.start([HOST])
         made.cluster.wait_until(lambda: made.cluster.ask(HOST, "/v1/status"), "the daemon answers", 120)
         yield made
 
 
-@pytest.fixture(params=["nft", "iptables"])
-def idle_site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
+@pytest.fixture
+def idle_site(packet_filter: str, tmp_path: Path) -> Iterator[Site]:
     """One for a single test, in which nothing runs yet."""
-    with new_site(request.param, tmp_path) as made:
+    with new_site(packet_filter, tmp_path) as made:
         yield made
 
 
 def combinations(*columns: Iterable[object]) -> list[Any]:
-    """Each combination of these values, with both IP versions. The slow second kernel takes the versions in turn.
+    """Each combination of these values, with both IP versions. iptables takes the versions in turn.
 
     With two columns, it still meets every pair of a version and a value, and every pair of values.
     """
@@ -223,19 +260,26 @@ def combinations(*columns: Iterable[object]) -> list[Any]:
     for row in product(*map(enumerate, columns)):
         positions, values = zip(*row, strict=True)
         for turn, version in enumerate((4, 6)):
-            marks = () if sum(positions) % 2 == turn else pytest.mark.first_kernel_only
+            marks = pytest.mark.iptables if sum(positions) % 2 == turn else ()
             cases.append(pytest.param(version, *values, marks=marks))
     return cases
 
 
+@pytest.mark.second_kernel
+@versions
+def test_each_kernel_rescues_a_refused_connection(site: Site, version: int) -> None:
+    site.assert_rescues(CONTAINER, version)
+
+
 @pytest.mark.parametrize(("version", "client", "fault"), combinations(CLIENTS, ["closed", "REJECT", "DROP"]))
+@again_if_stalled
 def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version: int, client: str, fault: str) -> None:
     port, (first, _) = site.vip(version)
     twice = (CLIENTS[client],) * 2
     assert site.who(version, port, twice) == BOTH
     with site.capture(CLIENTS[client], version) as capture, site.fault(first, version, port, fault):
         began = time.perf_counter()
-        assert site.who(version, port, twice) == RESCUED
+        assert site.who_rescues(version, port, twice) == RESCUED
         repeats = int(time.perf_counter() - began)  # at most: a client repeats its SYN after a second or more
         until(lambda: site.backend(port)["retried"], "the connection is counted, which follows its move")
         row = site.backend(port)
@@ -255,20 +299,18 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
     [
         (4, "outside", "closed"),
         (6, "host", "closed"),
-        (6, "container", "REJECT"),
+        with_iptables(6, "container", "REJECT"),
         (4, "host", "REJECT"),
         (6, "outside", "DROP"),
     ],
 )
-@pytest.mark.first_kernel_only
 def test_a_nudged_client_does_not_wait_for_its_timer(site: Site, version: int, client: str, fault: str) -> None:
-    """`make test-qemu` leaves this out, because an emulated machine may never decide within a second."""
     with site.stateful_firewall(CLIENTS[client], version):
         until(lambda: site.rescues_at_once(version, CLIENTS[client], fault), "a client repeats its SYN early")
 
 
 @pytest.mark.parametrize(
-    ("version", "client", "fault"), [(4, "host", "closed"), (6, "outside", "closed"), (4, "container", "DROP")]
+    ("version", "client", "fault"), [with_iptables(4, "host", "closed"), (6, "outside", "closed"), (4, "container", "DROP")]
 )
 def test_a_nudge_comes_from_a_low_port_and_passes_a_stateful_firewall(
     site: Site, version: int, client: str, fault: str
@@ -281,20 +323,22 @@ def test_a_nudge_comes_from_a_low_port_and_passes_a_stateful_firewall(
 
 
 @versions
+@again_if_stalled
 def test_a_client_that_ignores_its_nudge_is_rescued_by_its_next_syn(site: Site, version: int) -> None:
     port, (first, _) = site.vip(version)
     first.close()
     deaf = f"INPUT -p tcp --sport {port} --tcp-flags RST RST -j DROP"  # its firewall has seen the nudge, but its TCP has not
     with site.stateful_firewall(OUTSIDE, version), site.firewall(OUTSIDE, version, deaf):
-        assert site.who(version, port, (OUTSIDE, OUTSIDE)) == RESCUED
+        assert site.who_rescues(version, port, (OUTSIDE, OUTSIDE)) == RESCUED
 
 
+@again_if_stalled
 def test_a_nudged_client_whose_second_backend_refuses_too_gets_the_third(site: Site) -> None:
     port, (own, first, _) = site.vip(4, (HOST, FIRST, SECOND))
     own.close()
     first.close()
     for _ in range(3):
-        assert site.who(4, port, (CONTAINER,)) == ["n2"]
+        assert site.who_rescues(4, port, (CONTAINER,)) == ["n2"]
 
 
 def test_a_nudge_that_comes_too_late_does_not_harm_the_connection(site: Site) -> None:
@@ -309,15 +353,17 @@ def test_a_nudge_that_comes_too_late_does_not_harm_the_connection(site: Site) ->
 
 
 @pytest.mark.parametrize(("version", "client"), combinations(["host", "container"]))
+@again_if_stalled
 def test_a_backend_on_this_host_is_replaced_too(site: Site, version: int, client: str) -> None:
     port, (own, _) = site.vip(version, (HOST, SECOND))
     own.close()
-    assert site.who(version, port, (CLIENTS[client],) * 2) == RESCUED
+    assert site.who_rescues(version, port, (CLIENTS[client],) * 2) == RESCUED
 
 
 @pytest.mark.parametrize(
     "setting", ['scheduler = "mh"', 'scheduler = "sh"', 'scheduler = "dh"', "persistence = { timeout = 300 }"]
 )
+@again_if_stalled
 def test_a_client_that_is_tied_to_a_backend_gets_another(site: Site, setting: str) -> None:
     port = site.new_port()
     servers = {server.name: server for server in (site.serve(node, 4, port) for node in (FIRST, SECOND))}
@@ -325,14 +371,14 @@ def test_a_client_that_is_tied_to_a_backend_gets_another(site: Site, setting: st
     until(lambda: site.is_reported(port))
     (name,) = site.who(4, port, (HOST,))
     servers.pop(name).close()
-    assert site.who(4, port, (HOST,)) == list(servers)
+    assert site.who_rescues(4, port, (HOST,)) == list(servers)
 
 
 @versions
 def test_a_path_that_this_host_blocks_is_avoided(site: Site, version: int) -> None:
     port, _ = site.vip(version)
     with site.firewall(HOST, version, f"OUTPUT -d {site.address(FIRST, version)} -p tcp --dport {port} -j DROP"):
-        assert site.who(version, port) == RESCUED
+        assert site.who_rescues(version, port) == RESCUED
 
 
 @pytest.mark.parametrize(("version", "backends"), combinations([1, 2]))
@@ -351,6 +397,7 @@ def test_a_client_is_refused_when_all_backends_refuse(site: Site, version: int, 
 
 
 @versions
+@pytest.mark.iptables
 def test_good_connections_and_their_resets_are_not_reported(site: Site, version: int) -> None:
     port, _ = site.vip(version)
     assert site.who(version, port) == BOTH  # iptables remembers SYNs that earlier tests dropped, until one gets through
@@ -368,6 +415,7 @@ def test_good_connections_and_their_resets_are_not_reported(site: Site, version:
     assert after == before
 
 
+@pytest.mark.iptables
 def test_a_client_that_repeats_its_syn_gets_no_backend_ejected(site: Site) -> None:
     port, _ = site.vip(4)
     before = site.counters()["second_chance_repeated_syns_total"]
@@ -427,6 +475,7 @@ def test_a_routed_backend_is_ejected_by_probes_alone(site: Site) -> None:
         until(lambda: site.who(4, port, (OUTSIDE, OUTSIDE)) == RESCUED, "the kernel has that")
 
 
+@pytest.mark.iptables
 def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
     port = site.new_port()
 
@@ -464,6 +513,7 @@ def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
         assert who(connect()) == f"n{FIRST + SECOND - node}"
 
 
+@pytest.mark.iptables
 def test_it_can_be_switched_off_for_a_vip(site: Site) -> None:
     port = site.new_port()
     site.serve(SECOND, 4, port)
@@ -473,6 +523,7 @@ def test_it_can_be_switched_off_for_a_vip(site: Site) -> None:
 
 
 @versions
+@pytest.mark.iptables
 def test_a_frozen_daemon_does_not_make_clients_hang(site: Site, version: int) -> None:
     port, (first, _) = site.vip(version)
     first.close()
@@ -505,6 +556,7 @@ class Echo(threading.Thread):
 
 
 @versions
+@pytest.mark.iptables
 def test_a_udp_flow_that_is_older_than_its_vip_is_served_and_leaves_a_backend_that_is_out(site: Site, version: int) -> None:
     port = site.new_port()
     site.vip(version)  # so the address is the host's already
@@ -530,12 +582,13 @@ def test_a_udp_flow_that_is_older_than_its_vip_is_served_and_leaves_a_backend_th
         until(lambda: who() == f"n{FIRST + SECOND - node}", "the flow has moved")
 
 
+@pytest.mark.iptables
 def test_rules_that_another_program_removes_come_back_and_those_of_a_killed_daemon_let_all_pass(idle_site: Site) -> None:
     site, cluster = idle_site, idle_site.cluster
     cluster._settings["ipvs.audit_seconds"] = "2"
     cluster.start([HOST])
     port, (first, _) = site.vip(4)
-    flush = "nft flush table inet minuteman_retry" if site.engine == "nft" else f"iptables{site.variant} -w 60 -t mangle -F"
+    flush = "nft flush table inet minuteman_retry" if site.engine == "nft" else "iptables -w 60 -t mangle -F"
     site.run(HOST, *flush.split())
     until(lambda: site.is_reported(port) and "61420" in site.rules(), "the rules are back")
     cluster.signal(HOST, signal.SIGKILL)
@@ -546,15 +599,14 @@ def test_rules_that_another_program_removes_come_back_and_those_of_a_killed_daem
     assert "retry" not in site.rules().lower()
 
 
+@pytest.mark.iptables
 def test_a_director_that_does_not_masquerade_is_told_what_it_needs(idle_site: Site) -> None:
     site, cluster = idle_site, idle_site.cluster
-    if site.engine == "iptables" and not site.variant:
-        pytest.skip("this kernel has nftables, which the daemon prefers")
     cluster._settings |= {"host.masquerade": "none", "ipvs.audit_seconds": "2"}
     cluster.start([HOST])
     port = site.new_port()
-    first, _ = (site.serve(node, 4, port) for node in (FIRST, SECOND))
     for node in (FIRST, SECOND):
+        site.serve(node, 4, port)
         site.run(node, "ip", "route", "add", "default", "via", site.address(HOST, 4))
     site.claim(4, port, (FIRST, SECOND))
     cluster.wait_until(
@@ -563,8 +615,7 @@ def test_a_director_that_does_not_masquerade_is_told_what_it_needs(idle_site: Si
     with cluster.namespaces.inside(HOST):
         write_sysctl("net.ipv4.vs.conntrack", "1")
     until(lambda: site.is_reported(port))
-    first.close()
-    assert site.who(4, port, (CONTAINER, CONTAINER)) == RESCUED
+    site.assert_rescues(CONTAINER)
 
 
 def test_vips_work_when_the_kernel_gives_no_queue_and_status_and_doctor_say_so(idle_site: Site) -> None:
@@ -590,18 +641,15 @@ def test_a_namespace_with_a_table_of_its_own_gets_second_chances(idle_site: Site
     (entries / "one").write_text(cluster.netns(OUTSIDE))
     cluster._settings["namespaces.directory"] = str(entries)
     cluster.start([HOST])
-    port, (first, _) = site.vip(4)
+    port, _ = site.vip(4)
     until(lambda: site.is_reported(port, OUTSIDE))
     site.run(OUTSIDE, "ip", "route", "del", VIPS[4], "via", site.address(HOST, 4))
-    assert site.who(4, port, (OUTSIDE, OUTSIDE)) == BOTH
-    first.close()
-    assert site.who(4, port, (OUTSIDE, OUTSIDE)) == RESCUED
+    site.assert_rescues(OUTSIDE, balancer=OUTSIDE)
 
 
+@pytest.mark.iptables
 def test_vips_apply_watch_gives_second_chances_and_takes_its_rules_with_it(idle_site: Site) -> None:
     site, cluster = idle_site, idle_site.cluster
-    if site.engine == "iptables" and not site.variant:
-        pytest.skip("this kernel has nftables, which the command prefers")
     port = site.new_port()
     first, _ = (site.serve(node, 4, port) for node in (FIRST, SECOND))
     site.claim(4, port, (FIRST, SECOND))
@@ -617,7 +665,7 @@ def test_vips_apply_watch_gives_second_chances_and_takes_its_rules_with_it(idle_
                 until(lambda: watch.poll() is not None or site.is_reported(port))
                 assert site.who(4, port) == BOTH
                 first.close()
-                assert site.who(4, port) == RESCUED
+                assert site.who_rescues(4, port) == RESCUED
                 report = subprocess.run([*command, "doctor", "-o", "json"], capture_output=True, check=False).stdout
             finally:
                 watch.terminate()

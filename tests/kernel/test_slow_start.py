@@ -15,7 +15,7 @@ from tests.support.balanced_host import FIRST, HOST, SECOND, SIZE, BalancedHost
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
+pytestmark = pytest.mark.kernel
 
 PORT = 8000
 BOTH = [f"n{FIRST}", f"n{SECOND}"]

@@ -14,24 +14,35 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman.host.tools import find
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS
+from tests.support.containment import require_own_modules
+from tests.support.packet_filters import with_iptables
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.traced_host import PLACES, PORT, TracedHost, host_without_daemon
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.usefixtures("packet_filter")]
 
-TOOLS = {4: "iptables-legacy", 6: "ip6tables-legacy"}
+TOOLS = {4: "iptables", 6: "ip6tables"}
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[TracedHost, str]]:
+def shared(packet_filter: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[TracedHost, str]]:
     """The host, and the commands that restore its rules and its IPVS table."""
-    with host_without_daemon(tmp_path_factory.mktemp("trace"), "iptables") as made:
-        made.type("; ".join(f"{tool} -t {table} -S" for tool in TOOLS.values() for table in ("raw", "mangle")))
+    with host_without_daemon(tmp_path_factory.mktemp("trace"), packet_filter) as made:
+        made.type(
+            "; ".join(
+                f"{tool} -t {table} -P OUTPUT ACCEPT" for tool in TOOLS.values() for table in ("raw", "mangle", "nat", "filter")
+            )
+        )
         saved = {f"{tool}-restore": made.run(HOST, f"{tool}-save") for tool in TOOLS.values()}
+        if packet_filter == "nft":
+            saved["nft -f /proc/self/fd/0"] = "delete table inet minuteman\n" + made.run(
+                HOST, "nft", "list table inet minuteman"
+            )
         saved["ipvsadm -R"] = "-C\n" + made.run(HOST, "ipvsadm", "-Sn")
         yield made, "".join(f"{command} <<END\n{text}END\n" for command, text in saved.items())
 
@@ -43,10 +54,15 @@ def host(shared: tuple[TracedHost, str]) -> Iterator[TracedHost]:
 
 
 @pytest.fixture
-def own_host(tmp_path: Path) -> Iterator[TracedHost]:
+def own_host(packet_filter: str, tmp_path: Path) -> Iterator[TracedHost]:
     """For a test that changes more than rules."""
-    with host_without_daemon(tmp_path, "iptables") as made:
+    with host_without_daemon(tmp_path, packet_filter) as made:
         yield made
+
+
+def flush(host: TracedHost, chain: str, with_iptables: str) -> None:
+    """Remove some of our rules, as another program might."""
+    host.type(f"nft flush chain inet minuteman {chain}" if find("nft") else with_iptables)
 
 
 def steps(report: dict[str, list[dict[str, str]]]) -> list[tuple[str, str, str | None]]:
@@ -70,14 +86,14 @@ def test_a_healthy_host_loses_nothing_and_is_not_changed(host: TracedHost, versi
 @pytest.mark.parametrize(
     ("version", "client", "rules", "step", "owner"),
     [
-        (4, CONTAINER, "-P INPUT DROP", "firewall", "iptables"),
+        with_iptables(4, CONTAINER, "-P INPUT DROP", "firewall", "iptables"),
         (6, OUTSIDE, "-A INPUT -p tcp -j REJECT", "firewall", "iptables"),
         (4, HOST, "-P OUTPUT DROP", "firewall", "iptables"),
         (6, CONTAINER, "-A OUTPUT -p tcp --dport 8080 -j REJECT --reject-with tcp-reset", "firewall", "iptables"),
         (4, CONTAINER, "-t raw -A PREROUTING -d 11.0.0.0/8 -j DROP", "firewall", "iptables"),
         (4, CONTAINER, "-P INPUT DROP; -P OUTPUT DROP; -P FORWARD DROP", "firewall", "iptables"),
         (4, HOST, "-P INPUT DROP", "way back", "iptables"),
-        (6, CONTAINER, "-P FORWARD DROP", "way back", "iptables"),
+        with_iptables(6, CONTAINER, "-P FORWARD DROP", "way back", "iptables"),
         (4, OUTSIDE, "-N DOCKER-USER; -A FORWARD -j DOCKER-USER; -P FORWARD DROP", "way back", "Docker"),
     ],
 )
@@ -86,15 +102,18 @@ def test_a_rule_that_drops(host: TracedHost, *, version: int, client: int, rules
     host.assert_fixed(version, client, step, owner)
 
 
+@pytest.mark.iptables
 def test_counters_tell_apart_rules_that_we_cannot_read(host: TracedHost) -> None:
-    host.type("iptables-legacy -A INPUT -m ttl --ttl-eq 7 -j DROP; iptables-legacy -A INPUT -m ttl --ttl-gt 9 -j DROP")
+    host.type("iptables -A INPUT -m ttl --ttl-eq 7 -j DROP; iptables -A INPUT -m ttl --ttl-gt 9 -j DROP")
     assert "--ttl-gt 9" in host.assert_fixed(4, CONTAINER, "firewall", "iptables")["what"]
 
 
+@pytest.mark.iptables
 def test_the_line_keeps_the_hosts_own_ports_closed_at_the_vip(own_host: TracedHost) -> None:
-    own_host.type("iptables-legacy -A INPUT -p tcp -j DROP")
+    own_host.type("iptables -A INPUT -p tcp -j DROP")
     own_host.assert_fixed(4, CONTAINER, "firewall", "iptables")
-    assert "MINUTEMAN-GUARD" in own_host.run(HOST, "iptables-legacy", "-S", "INPUT", "1")
+    if not find("nft"):  # our table of nftables is separate, so no line can get in front of its guard
+        assert "MINUTEMAN-GUARD" in own_host.run(HOST, "iptables", "-S", "INPUT", "1")
 
 
 def test_routes_addresses_and_settings(own_host: TracedHost) -> None:
@@ -108,22 +127,24 @@ def test_routes_addresses_and_settings(own_host: TracedHost) -> None:
     host.assert_fixed(4, CONTAINER, "route")
     host.type("sysctl -w net.ipv4.ip_forward=0")
     host.assert_fixed(4, CONTAINER, "way back")
-    host.type("iptables-legacy -P INPUT DROP", CONTAINER)
+    host.type("iptables -P INPUT DROP", CONTAINER)
     host.assert_fixed(4, CONTAINER, "way back", "iptables")
-    host.type("iptables-legacy -P OUTPUT DROP", CONTAINER)
+    host.type("iptables -P OUTPUT DROP", CONTAINER)
     host.assert_fixed(4, CONTAINER, "firewall", "iptables")
     host.type("sysctl -w net.ipv4.vs.conntrack=0")
     host.assert_fixed(4, HOST, "masquerading")
 
 
 @versions
+@pytest.mark.iptables
 def test_masquerading_is_missing(host: TracedHost, version: int) -> None:
-    host.type(f"{TOOLS[version]} -t nat -F POSTROUTING")
+    flush(host, "masquerading", f"{TOOLS[version]} -t nat -F POSTROUTING")
     host.assert_fixed(version, CONTAINER, "masquerading")
 
 
 def test_masquerading_of_an_address_that_is_not_on_our_device(own_host: TracedHost) -> None:
-    own_host.type("iptables-legacy -t nat -F POSTROUTING; ip link del minuteman; ip address add 11.0.0.1 dev lo")
+    flush(own_host, "masquerading", "iptables -t nat -F POSTROUTING")
+    own_host.type("ip link del minuteman; ip address add 11.0.0.1 dev lo")
     own_host.assert_fixed(4, CONTAINER, "masquerading")
 
 
@@ -166,28 +187,27 @@ def test_a_backend_on_the_host_itself(own_host: TracedHost) -> None:
         assert steps(host.trace(PLACES[4], client))[0] == ("vip", "lost", "backend")
     host.serve(HOST, 4, PORT)
     assert not host.trace(PLACES[4], CONTAINER)["lost"]
-    host.type("iptables-legacy -P OUTPUT DROP")
+    host.type("iptables -P OUTPUT DROP")
     host.assert_fixed(4, CONTAINER, "way back", "iptables")
-    host.type("iptables-legacy -P INPUT DROP")
+    host.type("iptables -P INPUT DROP")
     host.assert_fixed(4, HOST, "firewall", "iptables")
 
 
 def test_a_namespace_that_balances_by_itself(own_host: TracedHost) -> None:
     host = own_host
-    host.type("ipvsadm -C; iptables-legacy -P FORWARD DROP")
+    host.type("ipvsadm -C; iptables -P FORWARD DROP")
     host.type(f"ipvsadm -A -t {PLACES[4]}; ipvsadm -a -t {PLACES[4]} -r {host.backend(4)} -m", CONTAINER)
     host.type(f"ip route add 172.17.0.0/24 via {host.address(HOST, 4)}", FIRST)
     host.assert_fixed(4, CONTAINER, "firewall", "iptables")
 
 
 def test_masquerading_with_another_port_does_not_mislead(host: TracedHost) -> None:
-    host.type(
-        "iptables-legacy -t nat -I POSTROUTING -p tcp -j MASQUERADE --to-ports 2000-2999; iptables-legacy -P FORWARD DROP"
-    )
+    host.type("iptables -t nat -I POSTROUTING -p tcp -j MASQUERADE --to-ports 2000-2999; iptables -P FORWARD DROP")
     assert host.trace(PLACES[4], CONTAINER, "--timeout", "4")["connections"][0]["step"] == "way back"
 
 
 def test_a_container_that_is_balanced_to_itself(own_host: TracedHost) -> None:
+    require_own_modules()
     host, was_loaded = own_host, Path("/sys/module/br_netfilter").exists()
     host.serve(CONTAINER, 4, PORT, "172.17.0.2")
     host.type(
@@ -204,8 +224,10 @@ def test_a_container_that_is_balanced_to_itself(own_host: TracedHost) -> None:
             host.type("rmmod br_netfilter")
 
 
+@pytest.mark.iptables
 def test_a_backend_with_a_larger_mtu(own_host: TracedHost) -> None:
-    own_host.type("ip link set eth0 mtu 1400; iptables-legacy -t mangle -F")
+    own_host.type("ip link set eth0 mtu 1400")
+    flush(own_host, "clamp", "iptables -t mangle -F")
     assert "large answers may hang" in own_host.trace(PLACES[4])["connections"][0]["what"]
 
 
@@ -221,7 +243,7 @@ def test_udp_says_only_what_can_be_known(host: TracedHost) -> None:
         echo.join()
         report = host.trace(vip)
         assert (report["lost"], steps(report)) == (False, [("vip", "unknown", None), ("backend", "unknown", None)])
-        host.type("iptables-legacy -P INPUT DROP")
+        host.type("iptables -P INPUT DROP")
         assert steps(host.trace(vip, CONTAINER))[0] == ("vip", "lost", "firewall")
     code, printed = host.minuteman("trace", PLACES[4])
     assert code == 2
@@ -236,7 +258,7 @@ def test_a_container_is_found_through_its_engine(host: TracedHost, tmp_path: Pat
             self.end_headers()
             self.wfile.write(json.dumps({"State": {"Pid": pid}}).encode())
 
-    host.type("iptables-legacy -A INPUT -i box -j REJECT")
+    host.type("iptables -A INPUT -i box -j REJECT")
     with host.cluster.namespaces.inside(CONTAINER):
         process = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
     with process, socketserver.UnixStreamServer(f"{tmp_path}/d", Engine) as engine:
@@ -283,8 +305,8 @@ def test_with_a_daemon_it_takes_names_and_explains(tmp_path: Path) -> None:
 
 def test_doctor_names_each_policy_until_its_line_is_typed(host: TracedHost) -> None:
     assert host.firewall_findings() == []
-    host.type("; ".join(f"iptables-legacy -P {chain} DROP" for chain in ("INPUT", "OUTPUT", "FORWARD")))
-    host.type("ip6tables-legacy -A INPUT -p tcp --dport 22 -j DROP; ip6tables-legacy -A FORWARD -j REJECT")
+    host.type("; ".join(f"iptables -P {chain} DROP" for chain in ("INPUT", "OUTPUT", "FORWARD")))
+    host.type("ip6tables -A INPUT -p tcp --dport 22 -j DROP; ip6tables -A FORWARD -j REJECT")
     findings = host.firewall_findings()
     assert [one["severity"] for one in findings] == ["warning"] * 4
     for finding in findings:

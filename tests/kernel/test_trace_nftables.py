@@ -1,7 +1,4 @@
-"""``minuteman trace`` and ``doctor`` with nftables and iptables-nft.
-
-These have IPVS beside them only under `make test-qemu`.
-"""
+"""``minuteman trace`` and ``doctor`` with nftables and iptables-nft."""
 
 from __future__ import annotations
 
@@ -9,12 +6,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyminuteman.host.filter.firewall import NftEngine
-from pyminuteman.host.setup import HostSettings
 from tests.support.balanced_host import CONTAINER, HOST
+from tests.support.packet_filters import require_nftables
 from tests.support.traced_host import TracedHost, host_without_daemon
 
-pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
+pytestmark = pytest.mark.kernel
 
 WALL = """nft -f - <<END
 table inet wall {
@@ -41,8 +37,7 @@ END"""
 
 @pytest.fixture(scope="module")
 def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TracedHost]:
-    if reason := NftEngine().probe(HostSettings().parts):
-        pytest.skip(f"this kernel has no nftables: {reason}")
+    require_nftables()
     with host_without_daemon(tmp_path_factory.mktemp("trace"), "nft") as made:
         yield made
 

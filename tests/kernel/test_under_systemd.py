@@ -21,6 +21,7 @@ from pyminuteman.ipvs import IPVSTable, Scope
 from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.owned_namespaces import run_lines
 from tests.support.kernel import ipvsadm
+from tests.support.packet_filters import PACKET_FILTERS, host_with
 from tests.support.systemd import ROOT, Systemd
 from tests.support.waiting import PATIENCE_SECONDS
 
@@ -198,9 +199,14 @@ def test_a_permanent_failure_is_not_restarted(code: int, again: bool) -> None:
         assert systemd.show("minuteman", "ExecMainStatus") in {str(code), "0"}
 
 
-def test_clients_of_port_80_are_nudged_and_reset_under_the_unit() -> None:
+@pytest.mark.parametrize("kind", PACKET_FILTERS)
+def test_clients_of_port_80_are_nudged_and_reset_under_the_unit(kind: str) -> None:
+    drop_ins = ("iptables.conf",) if kind == "iptables-legacy" else ()
+    listing, rule = (
+        ("nft list table inet minuteman_retry", " . 80") if kind == "nft" else ("iptables-save", "--ctorigdstport 80")
+    )
     command = f"{sys.executable} -m pyminuteman run --config /etc/minuteman/config.toml"
-    with other_namespace() as path, Systemd(command, drop_ins=("iptables.conf",)) as systemd:
+    with host_with(kind), other_namespace() as path, Systemd(command, drop_ins=drop_ins) as systemd:
         name = Path(path).name
         run_lines([f"link add lan type veth peer name lan netns {name}", "address add 10.0.0.1/24 dev lan", "link set lan up"])
         run_lines(["address add 10.0.0.2/24 dev lan", "link set lan up"], namespace=name)
@@ -214,7 +220,7 @@ def test_clients_of_port_80_are_nudged_and_reset_under_the_unit() -> None:
             closed = next(closed_ports)
             systemd.write("/etc/minuteman/vips.d/web.toml", TWO_BACKENDS.format(closed=closed))
             systemd.until(lambda: f"10.0.0.2:{closed} -m -w 1" in ipvsadm("-Sn"), "the kernel has the backend")
-            systemd.until(lambda: "--ctorigdstport 80" in systemd.run("iptables-legacy-save"), "refusals are reported")
+            systemd.until(lambda: rule in systemd.run(*listing.split(), check=False), "refusals are reported")
             slowest = 0.0
             for _ in range(2):
                 began = time.perf_counter()

@@ -106,7 +106,7 @@ class BalancedHost:
 
     @contextlib.contextmanager
     def firewall(self, node: int, version: int, rule: str) -> Iterator[None]:
-        command = "iptables-legacy" if version == 4 else "ip6tables-legacy"
+        command = "iptables" if version == 4 else "ip6tables"
         self.run(node, command, "-w", "60", "-I", *rule.split())
         try:
             yield

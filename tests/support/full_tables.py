@@ -18,7 +18,7 @@ from pyminuteman.health.results import Result
 SET_UP = """
 ip link set lo up
 ip link add lan type veth peer name far; ip link set far up; ip link set lan up; ip address add 10.9.0.1/24 dev lan
-iptables-legacy -A OUTPUT -m conntrack --ctstate NEW -j ACCEPT
+iptables -A OUTPUT -m conntrack --ctstate NEW -j ACCEPT
 """
 
 

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.owned_namespaces import run_command, run_lines
+from tests.support.containment import require_own_modules
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 
@@ -96,6 +97,7 @@ class TwinHosts:
         for twin in TWINS:
             self._add_addresses(twin, SOURCES[1:])
         self._write_plain_table()
+        require_own_modules()
         run_command([tool("modprobe", "kmod"), "sch_plug"])
         self._plug("add", range(SIZE), "limit 10000000")
         self._plug("change", range(SIZE), "release_indefinite")
@@ -145,7 +147,7 @@ class TwinHosts:
         self._add_addresses(PLAIN, [service.address for service in self.services])
         with self.cluster.namespaces.inside(PLAIN):
             run_command([tool("ipvsadm"), "--restore"], rules)
-            run_command([tool("iptables-legacy"), "-w", "-t", "nat", "-A", "POSTROUTING", "-o", "eth0", "-j", "MASQUERADE"])
+            run_command([tool("iptables"), "-w", "-t", "nat", "-A", "POSTROUTING", "-o", "eth0", "-j", "MASQUERADE"])
             write_sysctl("net.ipv4.vs.conntrack", "1")
 
     async def _serve(self, service: Service, host: int, name: bytes) -> None:
