@@ -36,7 +36,7 @@ _SECONDS: Final = 600.0
 
 @contextmanager
 def two_hosts(directory: Path) -> Iterator[tuple[DaemonCluster, Dockerd]]:
-    """The first with an engine; no daemon runs yet. Docker uses iptables-legacy, and nothing mounts cgroups in a guest.
+    """The first with an engine; no daemon runs yet. Nothing else mounts cgroups in a guest.
 
     Args:
         directory: An empty one.
