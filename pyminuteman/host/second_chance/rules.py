@@ -10,6 +10,9 @@ They are at the priority of ``mangle``, after conntrack and before IPVS sees a r
 - **A SYN that this host drops itself.** Its entry is never confirmed (nf_confirm is the last hook), so SYNs are noted when IPVS
   sends them, and forgotten when they reach postrouting.
 
+The refusal of IPVS itself always passes, because no other backend could take the connection. It is a "port unreachable"
+(ip_vs_leave in net/netfilter/ipvs/ip_vs_core.c) for a connection whose replies conntrack still expects from the VIP.
+
 The same chains sample connections (:mod:`~pyminuteman.host.second_chance.sampling`).
 
 The carriers of our own nudges are queued too (:mod:`~pyminuteman.host.second_chance.carriers`).
@@ -121,15 +124,18 @@ def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[
     log = f"limit rate {_SYNS_PER_SECOND}/second burst {_SYNS_PER_SECOND} packets log group {number}"
     refusals, repeats, sending, sent, answering, errors = [], [], [], [], [], []
     sampling = NftSampling(slot, sample_group(slot))
-    for version, ip, icmp, unreachable in (
-        (4, "ip", "icmp", "icmp type destination-unreachable icmp code != frag-needed"),
-        (6, "ip6", "ipv6-icmp", "icmpv6 type destination-unreachable"),
+    for version, ip, icmp, header, unreachable in (
+        (4, "ip", "icmp", "icmp", "icmp type destination-unreachable icmp code != frag-needed"),
+        (6, "ip6", "ipv6-icmp", "icmpv6", "icmpv6 type destination-unreachable"),
     ):
         ours = f"ct original {ip} daddr . ct original proto-dst @services{version}"
         attempt = f"ct original {ip} saddr . ct original proto-src . ct reply {ip} saddr . ct reply proto-src"
         queue = f"{attempt} != @refused{version} {limit} add @refused{version} {{ {attempt} }} queue num {number} bypass"
+        closed = f"{header} type destination-unreachable {header} code port-unreachable"
+        has_no_backend = f"ct reply {ip} saddr . ct reply proto-src @services{version}"
         refusals += [
             f"tcp flags & (rst | ack) == rst | ack {ours} {queue}",
+            f"meta l4proto {icmp} {closed} ct protocol tcp {has_no_backend} accept",
             f"meta l4proto {icmp} {unreachable} ct protocol tcp {ours} {queue}",
         ]
         repeats.append(f"meta l4proto tcp {ours} {log}")
@@ -199,8 +205,10 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
     chain, number, name = _chain(slot), queue_number(slot), _name(slot)
     if version == 4:  # noqa: PLR2004 - IPv4
         icmp, unreachable = "-p icmp", "-m icmp --icmp-type destination-unreachable -m icmp ! --icmp-type fragmentation-needed"
+        closed = "-m icmp --icmp-type port-unreachable"
     else:
         icmp, unreachable = "-p ipv6-icmp", "-m icmp6 --icmpv6-type destination-unreachable"
+        closed = "-m icmp6 --icmpv6-type port-unreachable"
     syn = "-p tcp --tcp-flags SYN,ACK,RST SYN"
     confirmed, unconfirmed = "-m conntrack --ctstatus CONFIRMED", "-m conntrack ! --ctstatus CONFIRMED"
     limit = f"-m limit --limit {_REFUSALS_PER_SECOND}/second --limit-burst {_REFUSALS_PER_SECOND}"
@@ -235,6 +243,11 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
                 f"-j NFLOG --nflog-group {number}"
             ),
             f"{syn} -j RETURN",
+            # The refusals of IPVS itself. Only refusals come this far, so other packets do not pay for these rules.
+            *(
+                f"{icmp} {closed} -m conntrack --ctreplsrc {address} --ctreplsrcport {port} -j RETURN"
+                for address, port in _of_tcp(services, version)
+            ),
             # An ICMP error has no ports to tell connections apart. But unlike a reset it leaves the conntrack entry alive.
             f"{icmp} -m connlabel --label {_LABEL} -j RETURN",
             f"{icmp} {confirmed} {limit} -m connlabel --label {_LABEL} --set {queue}",
