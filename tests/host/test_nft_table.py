@@ -106,10 +106,14 @@ def test_the_hooks_are_where_they_must_be() -> None:
         "bypass_prerouting": ("nat", "prerouting", -101),
         "bypass_output": ("nat", "output", -101),
         "masquerading": ("nat", "postrouting", 100),
+        "replies_ipv4": (None, None, None),
+        "replies_ipv6": (None, None, None),
+        "replies_input": ("filter", "input", 102),
+        "replies_postrouting": ("filter", "postrouting", 102),
         "guarded": (None, None, None),
         "guard": ("filter", "input", 101),
     }
-    assert {chain["policy"] for name, chain in chains.items() if name != "guarded"} == {"accept"}
+    assert {chain["policy"] for chain in chains.values() if "hook" in chain} == {"accept"}
 
 
 def test_nft_commands_touch_only_our_table() -> None:
@@ -141,6 +145,16 @@ def test_an_altered_nft_table_is_detected(broken: str) -> None:
         case _:
             del items[rules[0]]["rule"]["comment"]
     assert not nft_table.is_whole(shown, Parts())
+
+
+def test_a_table_without_the_chains_for_replies_is_recognised_as_an_older_one() -> None:
+    commands = nft_table.install(WANTED, Parts())
+    older = listing([command for command in commands if "replies" not in str(command)])
+    assert not nft_table.is_whole(older, Parts())
+    assert nft_table.is_whole(older, Parts(), may_be_older=True)
+    assert nft_table.is_whole(listing(commands), Parts(), may_be_older=True)
+    damaged = listing([command for command in commands if "replies_input" not in str(command)])
+    assert not nft_table.is_whole(damaged, Parts(), may_be_older=True)
 
 
 def test_an_odd_listing_is_read_as_far_as_it_makes_sense() -> None:

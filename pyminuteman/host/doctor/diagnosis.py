@@ -10,7 +10,7 @@ from pyminuteman._system.lookup import addresses_of
 from pyminuteman.addresses import Contact, Endpoint
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.doctor.clock import ClockWatch, check_synchronised
-from pyminuteman.host.doctor.limits import all_limits, check_idle_connections, check_iptables
+from pyminuteman.host.doctor.limits import all_limits, check_idle_connections, check_iptables, check_shared_backends
 from pyminuteman.host.doctor.managers import check_managers
 from pyminuteman.host.doctor.network_settings import (
     check_bridge,
@@ -143,6 +143,7 @@ def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Itera
     yield "limits", lambda: all_limits(options.nodes, netns)
     yield "limits.idle", lambda: [check_idle_connections(options.tcp_timeout_seconds, netns)]
     yield "limits.iptables", lambda: filter(None, [check_iptables(options.host.parts, netns)])
+    yield "limits.shared_backends", lambda: filter(None, [check_shared_backends(options.host.parts, netns)])
     if options.namespaces is not None:
         namespaces = options.namespaces
         yield "namespaces", lambda: check_namespaces(namespaces)

@@ -1,4 +1,4 @@
-"""Checks the sizes of kernel tables, and how long IPVS keeps idle connections.
+"""Checks the sizes of kernel tables, how long IPVS keeps idle connections, and VIPs that share a backend.
 
 The tables are those of ports, conntrack, neighbours, file descriptors and iptables.
 """
@@ -10,15 +10,16 @@ import resource
 from collections.abc import Iterable
 from typing import Final
 
-from pyminuteman._util.strings import counted
+from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import IPTablesEngine, NftEngine, engines_with_rules
-from pyminuteman.host.filter.sets import Listed, Parts
+from pyminuteman.host.filter.sets import Listed, Parts, Port
+from pyminuteman.host.filter.step import read_table
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.tools import find
-from pyminuteman.ipvs import IPVSTable, IPVSUnavailableError, NotPermitted, Scope
+from pyminuteman.ipvs import ForwardingMethod, IPVSTable, IPVSUnavailableError, NotPermitted, Scope, Snapshot
 from pyminuteman.ipvs.control import TIMEOUT_MAX_SECONDS
 
 TIME_WAIT_SECONDS: Final = 60
@@ -63,6 +64,11 @@ _WHY_IPTABLES: Final = (
     "iptables has several rules for each VIP, and tries them one by one. With 300 VIPs, a new connection takes twice the "
     "processor time that it takes with one. nftables looks VIPs up in sets"
 )
+_WHY_SHARED: Final = (
+    "if a client reaches one backend through two VIPs from the same source port, IPVS gives all replies to one of the two "
+    "connections, and the other hangs. Only the rules for nftables can correct that"
+)
+_SHARED_NAMED_MAX: Final = 20
 _MOVE_TO_NFTABLES: Final = 'make sure that host.masquerade is not "iptables", and restart the daemon, which moves the rules'
 
 
@@ -202,6 +208,34 @@ def check_iptables(parts: Parts, netns: str | None = None) -> Finding | None:
         return Finding("limits.iptables", Severity.OK, what, _WHY_IPTABLES)
     what += " and tries them one by one, which slows down every new connection to a VIP"
     return Finding("limits.iptables", Severity.INFO, what, _WHY_IPTABLES, _way_to_nftables(parts, netns))
+
+
+def check_shared_backends(parts: Parts, netns: str | None = None) -> Finding | None:
+    """Name the VIPs that iptables masquerades, and that share a backend; None if it has no rules of ours."""
+    if not parts.masquerade:
+        return None
+    if "iptables" not in engines_with_rules(netns):
+        return None
+    identity = "limits.shared_backends"
+    groups = _sharing_vips(read_table(netns), IPTablesEngine(netns).left())
+    if not groups:
+        return Finding(identity, Severity.OK, "no two VIPs share a backend", _WHY_SHARED)
+    what = f"with iptables, connections can hang at VIPs that share a backend: {abbreviate(groups, _SHARED_NAMED_MAX, '; ')}"
+    fix = f"give each VIP its own port on the backend, or change the packet filter; {_way_to_nftables(parts, netns)}"
+    return Finding(identity, Severity.WARNING, what, _WHY_SHARED, fix)
+
+
+def _sharing_vips(table: Snapshot, content: Listed) -> list[str]:
+    """A text for each group of our VIPs that have a backend in common. Weight 0 counts, since it keeps its connections."""
+    users: dict[Port, list[str]] = {}
+    for service, backends in table.items():
+        port = Port.of(service.key)
+        if port is None or not content.masquerades(port):
+            continue
+        for backend in backends:
+            if backend.forward is ForwardingMethod.MASQUERADE:  # any other answers from the VIP by itself
+                users.setdefault(Port(backend.address, port.protocol, backend.port), []).append(str(service.key))
+    return sorted({abbreviate(sorted(vips), _SHARED_NAMED_MAX) for vips in users.values() if len(vips) > 1})
 
 
 def _vip_count(content: Listed) -> int:

@@ -9,7 +9,7 @@ from functools import reduce
 from itertools import product
 from operator import or_
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter import clamp, iptables_rules, nft_table
@@ -91,12 +91,13 @@ class NftEngine:
         )
 
     def found(self) -> tuple[Parts, Listed] | None:
-        return self._nft.read(
-            nft_table.TABLE,
-            lambda listing: next(
-                ((parts, nft_table.listed(listing)) for parts in _ALL_PARTS if nft_table.is_whole(listing, parts)), None
-            ),
-        )
+        def recognise(listing: Mapping[str, Any]) -> tuple[Parts, Listed] | None:
+            for parts in _ALL_PARTS:
+                if nft_table.is_whole(listing, parts, may_be_older=True):  # without a daemon, an upgrade leaves the old table
+                    return parts, nft_table.listed(listing)
+            return None
+
+        return self._nft.read(nft_table.TABLE, recognise)
 
     def stored(self, content: Listed, parts: Parts) -> Listed:  # noqa: ARG002 - the sets are there whatever the parts
         return replace(content, marks=frozenset())

@@ -16,7 +16,13 @@ loopback's MSS, and a backend with a larger MTU sends segments that never arrive
 route to the backend; it is never raised (nft_exthdr_tcp_set_eval). Without masquerading, conntrack is not asked, since that
 would switch it on: then NAT connections are clamped only if they come from this host, whose other SYNs fit their route already.
 
-At an address that is not ours alone, these three match the *shared* services one by one, and the guard matches nothing.
+**replies** (filter, input and postrouting, priority 102), with masquerading. IPVS finds a reply's connection by client and
+backend alone (ip_vs_conn_out_get in net/netfilter/ipvs/ip_vs_conn.c). If a client reaches one backend in two ways from the same
+port, the replies of both get the same VIP as their source. Conntrack tells them apart, because NAT has given one of them
+another port. So after IPVS and NAT, a reply from a VIP gets the source that its client connected to. The kernel adjusts the
+checksums (nft_payload_set_eval in net/netfilter/nft_payload.c). SCTP is left out, since older kernels cannot do that for it.
+
+At an address that is not ours alone, these four match the *shared* services one by one, and the guard matches nothing.
 
 **here** (filter, prerouting and output, priority -150), only without a daemon. A connection that IPVS forwards by NAT has three
 signs: it was sent to a local address, it leaves for a remote one, and it has no DNAT status, because IPVS changes only the
@@ -92,10 +98,11 @@ def probe(parts: Parts) -> list[Command]:
     return [_renamed(command, probe_name) for command in [*commands, *remove()[1:]]]
 
 
-def is_whole(listing: Mapping[str, Any], parts: Parts) -> bool:
+def is_whole(listing: Mapping[str, Any], parts: Parts, *, may_be_older: bool = False) -> bool:
     """Whether the chains and rules of a listing (``nft -j list table``) are those of :func:`install`.
 
     Only hooks, order and comments are compared: versions of ``nft`` print expressions differently.
+    With ``may_be_older``, the table of version 0.4.0 counts too, which has no chains for replies.
     """
     chains: dict[str, tuple[Any, ...]] = {}
     rules: dict[str, list[str]] = {}
@@ -105,6 +112,8 @@ def is_whole(listing: Mapping[str, Any], parts: Parts) -> bool:
         elif rule := item.get("rule"):
             rules.setdefault(rule["chain"], []).append(rule.get("comment", ""))
     wanted = _chains(parts, is_listed=listed(listing).all_but is None)
+    if may_be_older and "replies_input" not in chains:
+        wanted = [chain for chain in wanted if chain not in _reply_chains()]
     return chains == {name: tuple(hook.get(key) for key in ("type", "hook", "prio")) for name, hook, _ in wanted} and rules == {
         name: [comment for comment, _ in inside] for name, _, inside in wanted if inside
     }
@@ -180,6 +189,7 @@ def _chains(parts: Parts, *, is_listed: bool) -> Iterable[Chain]:
             chains += [(f"here_{hook}", _hook("filter", hook, -150), here) for hook in ("prerouting", "output")]
         # Not "masquerade": that is a keyword, so a ruleset saved by `nft list ruleset` would not load.
         chains.append(("masquerading", _hook("nat", "postrouting", 100), rules))
+        chains += _reply_chains()
     if parts.guard:
         chains.append(("guarded", {}, _guarded()))
         to_vip = [(f"guard: ipv{version}", [_to_vip(version), {"jump": {"target": "guarded"}}]) for version in (4, 6)]
@@ -233,6 +243,30 @@ def _masquerade(version: int) -> list[tuple[str, list[Any]]]:
     for protocol in _PROTOCOL_NUMBERS.values():
         matches[f"shared{version} {protocol}"] = [*_was_to_shared(version, protocol), moved]
     return [(f"masquerade: {name}", [*match, {"masquerade": None}]) for name, match in matches.items()]
+
+
+def _reply_chains() -> list[Chain]:
+    chains: list[Chain] = []
+    is_request = _match({"ct": {"key": "direction"}}, "original")
+    rules: list[tuple[str, list[Any]]] = [("replies: not requests", [is_request, {"accept": None}])]
+    for version in (4, 6):
+        name, source = f"replies_ipv{version}", _payload(_PROTOCOL[version], "saddr")
+        chains.append((name, {}, [_restore_source(version, protocol) for protocol in ("tcp", "udp")]))
+        service = {"concat": [source, _L4, _payload("th", "sport")]}
+        restore = {"goto": {"target": name}}
+        rules.append((f"replies: ipv{version}", [_match(source, f"@vip{version}"), restore]))
+        rules.append((f"replies: shared{version}", [_match(service, f"@shared{version}"), restore]))
+    return chains + [(f"replies_{hook}", _hook("filter", hook, 102), rules) for hook in ("input", "postrouting")]
+
+
+def _restore_source(version: int, protocol: str) -> tuple[str, list[Any]]:
+    return f"replies: {protocol}", [
+        _match(_L4, protocol),
+        # With "th" for the protocol, the tool would not ask the kernel to adjust the checksum.
+        {"mangle": {"key": _payload(protocol, "sport"), "value": _ORIGINAL_PORT}},
+        {"mangle": {"key": _payload(_PROTOCOL[version], "saddr"), "value": _original(version)}},
+        {"accept": None},
+    ]
 
 
 def _clamp(version: int, *, is_tracked: bool, is_listed: bool) -> list[tuple[str, list[Any]]]:
