@@ -19,6 +19,7 @@ from pyminuteman.host.doctor.diagnosis import HostCheckOptions
 from pyminuteman.ipvs import NotPermitted
 from tests.api.test_client import Running
 from tests.cli.conftest import Console
+from tests.support.tools import needs, root
 from tests.support.waiting import PATIENCE_SECONDS
 
 DUMP = ("dump", "--timeout", f"{PATIENCE_SECONDS:g}")
@@ -47,6 +48,7 @@ def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     return proc
 
 
+@needs(root())  # only root may list the packet filter's rules
 @pytest.mark.usefixtures("quick")
 def test_dump_contains_all_parts(cli: Console, tmp_path: Path) -> None:
     running, config = Running(tmp_path / "api.sock"), tmp_path / "config.toml"

@@ -272,7 +272,7 @@ def test_a_second_signal_stops_the_node_at_once(start: Start) -> None:
         (["--bind", "127.0.0.1:0", "--profile", "moon"], 2, "is not one of 'lan', 'wan', 'local'"),
         (["--bind", "127.0.0.1:0", "--priority", "high"], 2, "is not one of 'normal', 'realtime'"),
         (["--bind", "127.0.0.1:0", "-o", "xml"], 2, "is not one of 'text', 'json'"),
-        (["--bind", "0.0.0.0:0"], 78, "use --key-file, or --insecure to allow it"),
+        (["--bind", "0.0.0.0:0", "--advertise", "192.0.2.7"], 78, "use --key-file, or --insecure to allow it"),
         (["--bind", "fe80::1"], 78, "bind: fe80::1 is link-local"),
         (["--bind", "127.0.0.1:0", "--advertise", "::"], 78, "advertise: :: means every address"),
         (["--bind", "127.0.0.1:0", "--dual-stack"], 78, "dual_stack: requires a bind address of [::]"),

@@ -11,15 +11,13 @@ from errno import ECONNREFUSED
 
 import pytest
 
-from pyminuteman.host.filter.firewall import NftEngine
-from pyminuteman.host.setup import HostSettings
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SIZE, VIPS, BalancedHost
 from tests.support.lan import place
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.iptables]
 
 CAUSES = {
     "none": "backend = []",
@@ -30,16 +28,9 @@ TOTAL_RETRANSMISSIONS = struct.Struct("100xI")
 """``tcpi_total_retrans`` of ``struct tcp_info``."""
 
 
-@pytest.fixture(scope="module", params=["nft", "iptables"])
-def engine(request: pytest.FixtureRequest) -> str:
-    if request.param == "nft" and (reason := NftEngine().probe(HostSettings().parts)):
-        pytest.skip(f"this kernel has no nftables: {reason}")
-    return str(request.param)
-
-
 @pytest.fixture(scope="module")
-def host(engine: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BalancedHost]:
-    settings = {"host.masquerade": engine, "ipvs.managed": "11.0.0.0/8,fd01::/16"}
+def host(packet_filter: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BalancedHost]:
+    settings = {"host.masquerade": packet_filter, "ipvs.managed": "11.0.0.0/8,fd01::/16"}
     with (
         DaemonCluster(SIZE, tmp_path_factory.mktemp("host"), settings=settings, ipv6=True) as cluster,
         contextlib.ExitStack() as stack,
@@ -57,7 +48,7 @@ def has_second_chance(host: BalancedHost, engine: str, version: int, port: int) 
     if engine == "nft":
         return f"{VIPS[version]} . {port}" in host.run(HOST, "nft", "list", "ruleset")
     program = "iptables" if version == 4 else "ip6tables"
-    rules = host.run(HOST, "sh", "-c", f"{program}-nft-save; {program}-legacy-save")
+    rules = host.run(HOST, f"{program}-save")
     return f"--ctorigdstport {port} -g MINUTEMAN-RETRY" in rules
 
 
@@ -73,11 +64,11 @@ def repeats_until_refused(client: socket.socket, vip: tuple[str, int]) -> int:
 
 @pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
 @pytest.mark.parametrize("cause", CAUSES)
-def test_the_first_syn_is_refused(host: BalancedHost, engine: str, version: int, cause: str) -> None:
+def test_the_first_syn_is_refused(host: BalancedHost, packet_filter: str, version: int, cause: str) -> None:
     vip = VIPS[version], host.new_port()
     backends = CAUSES[cause].replace("ADDRESS", host.address(FIRST, version))
     host.cluster.say(HOST, f'[[vip]]\nlisten = "tcp://{place(*vip)}"\n{backends}\n')
-    until(lambda: has_second_chance(host, engine, version, vip[1]), lambda: host.cluster.log(HOST)[-3000:])
+    until(lambda: has_second_chance(host, packet_filter, version, vip[1]), lambda: host.cluster.log(HOST)[-3000:])
     host.cluster.signal(HOST, signal.SIGSTOP)  # so a refusal that waits for the daemon costs a second SYN
     try:
         repeats = [repeats_until_refused(host.socket(node, version), vip) for node in (HOST, CONTAINER, OUTSIDE) * 2]

@@ -24,6 +24,7 @@ from pyminuteman.ipvs import Destination, ForwardingMethod, IPVSTable, Scope, Se
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, LONG_HOLD, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
 from tests.support.lan import Lan, place
+from tests.support.packet_filters import require_nftables
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
@@ -45,11 +46,6 @@ BACK_TO_0_4_0 = "".join(
 """The table of that version differs only by these chains."""
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
 protocols = pytest.mark.parametrize("protocol", KINDS)
-
-
-def require_nftables() -> None:
-    if reason := NftEngine().probe(HostSettings().parts):
-        pytest.skip(f"this kernel has no nftables: {reason}")
 
 
 def version_of(address: str) -> int:
@@ -236,6 +232,7 @@ def test_a_second_chance_may_lead_to_the_shared_backend(site: Site, version: int
     until(is_retried, "the retry is counted")
 
 
+@pytest.mark.second_kernel
 def test_a_saved_ruleset_loads_and_works(site: Site, tmp_path: Path) -> None:
     site.set_checksum_offload(on=False)
     server = site.backend(FIRST, site.address(FIRST, 4))
