@@ -40,7 +40,7 @@ from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.intentions import Intentions
-from pyminuteman.controller.operators import forgotten, removals
+from pyminuteman.controller.operators import forgotten, leftovers, removals
 from pyminuteman.controller.operators.drain_reports import Tables, has_connections
 from pyminuteman.controller.operators.overrides import DRAIN, WEIGHT, Overrides, OverrideTarget, read_overrides
 from pyminuteman.ipvs import Protocol, ServiceKey
@@ -139,6 +139,13 @@ class Controller:
     def drained_nodes(self) -> set[NodeId]:
         """The drained nodes, without the forgotten ones."""
         return self.overrides.node_drains.keys() - self.forgotten
+
+    def drained_addresses(self) -> set[str]:
+        return {address for node in self.overrides.node_drains for address in self._addresses_of(node)}
+
+    def left_drained(self) -> set[NodeId]:
+        """The nodes that have left with a drain. Their lists have all their addresses."""
+        return leftovers.read_left(self._store.shared(leftovers.LEFT_DRAINED))
 
     def _addresses_of(self, node: NodeId) -> tuple[str, ...]:
         return *self._agents.get(node, ()), *self.owners.by_node.get(node, ())
@@ -275,7 +282,7 @@ class Controller:
         agents, hosts = self._agents, absent | self._hosts | self._unmet_hosts(members) | self.owners.news()
         operator = self.overrides.adjustments(self._addresses_of)
         # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
-        if self._out_at_start and self.overrides.node_drains.keys() - agents.keys():
+        if self._out_at_start and self.overrides.node_drains.keys() - agents.keys() - self.left_drained():
             operator = replace(operator, drained=operator.drained.union(*self._out_at_start.values()))
         yield from self.steering.deciding(results, now, ClusterNews(hosts=hosts, nodes=self._nodes(), operator=operator))
         self._table.set_unknown(self._may_be_wanted(sources))

@@ -2,23 +2,31 @@
 
 Gossip does not repeat a goodbye. So a few nodes list the members that have left in their own entry ``left-members``, or a node
 that was switched off at the time would remember them as down.
+
+A node that is away cannot keep its list of addresses, so the others do. They take out what has moved to another machine. If it
+is drained, they add the addresses of its record, for nodes that never meet it. It writes its own list again when it is back.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NoReturn
 
 import trio
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends import owners
+from pyminuteman.controller.backends.absent_hosts import AbsentHosts
+from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.members.isolation import GRACE_SECONDS
 from pyminuteman.controller.members.roster import Roster, roster_of
 from pyminuteman.controller.operators import leftovers
 from pyminuteman.kv.errors import StoreError
 from pyminuteman.kv.lapses import LapsingStore
-from pyminuteman.membership import Membership, MemberStatus
+from pyminuteman.kv.operations import Assign, Remove
+from pyminuteman.membership import Member, Membership, MemberStatus
 
 _LEFT: Final = "left-members"
 _LEFT_MAX: Final = 256
@@ -27,6 +35,9 @@ _PAUSE_MIN_SECONDS: Final = 0.5
 _PAUSE_MAX_SECONDS: Final = 60.0
 _TURN_SECONDS: Final = 0.2
 _TURNS_MAX: Final = 25
+_WATCH_SECONDS: Final = 0.5
+_SETTLED_SECONDS: Final = 30.0
+"""A node that has run for less may not have all VIPs yet."""
 _STRANGER_SECONDS: Final = 86_400.0
 """A node that has run for this long would have met the owner of a value, if that were only restarting."""
 
@@ -38,6 +49,8 @@ class Departures:
         self._membership, self._store, self._controller = membership, store, controller
         self._started_at = trio.current_time()
         self._changed = trio.Event()
+        self._hosts_changed = trio.Event()
+        self._hosts = AbsentHosts(controller.states, controller.owners)
 
     def roster(self) -> Roster:
         """The members as operators see them."""
@@ -50,8 +63,51 @@ class Departures:
         )
 
     def wake(self) -> None:
-        """Note that a member has come or gone."""
+        """Note that a member has come or gone, or that the drains have changed."""
         self._changed.set()
+        self._hosts_changed.set()
+
+    def may_have_connections(self, *, reporters: set[NodeId]) -> set[NodeId]:
+        """The nodes that a drain waits for. A reporter that this node has never met counts until its lease ends."""
+        members = self._membership.members()
+        nodes = reporters - members.keys() - self._membership.remembered.lost.keys() - self._controller.forgotten
+        nodes.add(self._store.me)
+        nodes.update(node for node, member in members.items() if member.status is MemberStatus.ALIVE)
+        for member in self._absent():
+            if member.status is not MemberStatus.LEFT and not self._hosts.is_dead(member.record):
+                nodes.add(member.record.id)
+        return nodes
+
+    def _absent(self) -> list[Member]:
+        """The members that are not heard, unless they are forgotten or another node has their endpoint."""
+        roster = self.roster()
+        known = [member for node, member in (roster.listed | roster.unlisted).items() if node not in roster.successors]
+        taken = {member.record.endpoint for member in known if member.status is MemberStatus.ALIVE}
+        taken.add(self._membership.me.endpoint)
+        return [member for member in known if member.record.endpoint not in taken]
+
+    async def watch_hosts(self, decide_again: Callable[[], object]) -> NoReturn:
+        """Have the hosts of absent members probed, and take the addresses that they have lost off their lists."""
+        controller = self._controller
+        while True:
+            self._hosts_changed = trio.Event()
+            absent = self._absent()
+            if self._hosts.watch(absent, has_drains=bool(controller.overrides.drains)):
+                decide_again()
+            for member in absent:
+                if moved := set(self._hosts.moved(member, controller.overrides.node_drains)):
+                    with suppress(StoreError):  # the status reports a store that cannot be written
+                        await self._set_list(member.record.id, self._list_of(member.record.id) - moved)
+            with trio.move_on_after(0 if controller.states.hosts.watched else _PAUSE_MAX_SECONDS):
+                await self._hosts_changed.wait()
+            await trio.sleep(_WATCH_SECONDS)
+
+    def _list_of(self, node: NodeId) -> frozenset[str]:
+        return self._controller.owners.lists.get(node, frozenset())
+
+    async def _set_list(self, node: NodeId, addresses: frozenset[str]) -> None:
+        if addresses != self._list_of(node) and len(addresses) <= owners.ADDRESSES_MAX:
+            await self._store.update(owners.key_of(node), Assign(owners.encode(addresses)) if addresses else Remove())
 
     async def run(self) -> NoReturn:
         """Tidy up after each change, and then ever more rarely, because the store may lag behind the membership."""
@@ -103,8 +159,9 @@ class Departures:
         known = roster.listed | roster.unlisted
         left = {node for node, member in known.items() if member.status is MemberStatus.LEFT}
         gone = left | roster.forgotten.keys()
-        for node in sorted(gone):
-            await leftovers.remove_drain(store, node)
+        alive = {node for node, member in known.items() if member.status is MemberStatus.ALIVE} | {store.me}
+        kept = self._drained_with_backends(known, alive)
+        await self._end_drains(gone, alive, kept=set(kept))
         for node, successor in roster.successors.items():
             if successor in gone:
                 await leftovers.remove_drain(store, node)
@@ -120,3 +177,33 @@ class Departures:
             return knows_all or node in self._controller.forgotten
 
         await leftovers.remove_pushes(store, is_gone)
+        for node, addresses in kept.items():  # last, because a full store refuses these writes
+            await self._set_list(node, addresses)
+            if node in left and store.read(leftovers.left_key(node)) is None:
+                await store.update(leftovers.left_key(node), Assign(b"1"))
+
+    async def _end_drains(self, gone: set[NodeId], alive: set[NodeId], *, kept: set[NodeId]) -> None:
+        store, marked = self._store, self._controller.left_drained()
+        ended = (gone | marked) - alive - kept
+        if not store.is_complete or trio.current_time() < self._started_at + _SETTLED_SECONDS:
+            ended &= gone
+        for node in sorted(ended & marked & self._controller.drained_nodes()):
+            await self._set_list(node, frozenset())  # no VIP has a backend at any of them
+        for node in sorted(ended):
+            await leftovers.remove_drain(store, node)
+        for node in sorted(marked & (ended | alive)):
+            await store.update(leftovers.left_key(node), Remove())
+
+    def _drained_with_backends(self, known: dict[NodeId, Member], alive: set[NodeId]) -> dict[NodeId, frozenset[str]]:
+        """The absent nodes whose drains cover a backend of some VIP, each with all its addresses."""
+        drained, table = self._controller.drained_nodes() - alive, self._controller.states.table
+        if not drained:
+            return {}
+        taken = table.own_addresses.union(*(addresses_of(known[node].record) for node in alive & known.keys()))
+        listed = {*table.agents, *table.backend_addresses()} - taken
+        found = {}
+        for node in sorted(drained):
+            addresses = self._list_of(node).union(addresses_of(known[node].record) if node in known else ())
+            if not listed.isdisjoint(addresses):
+                found[node] = addresses
+        return found

@@ -256,6 +256,7 @@ class NodeRunner:
             nursery.start_soon(self._publish_loop)
             nursery.start_soon(self._watch_drains)
             nursery.start_soon(self.departures.run)
+            nursery.start_soon(self.departures.watch_hosts, self.wake)
             nursery.start_soon(self._refresh_loop)
             self.wake()
 
@@ -341,6 +342,7 @@ class NodeRunner:
 
     async def _watch_drains(self) -> None:
         """Report on drains when they change, and while connections remain here."""
+        await self.ready.wait()  # before the first refresh a drain covers no backend, and would look finished
         while True:
             self._drains_changed = trio.Event()
             with trio.move_on_after(await self._report_on_drains()):
@@ -386,6 +388,7 @@ class NodeRunner:
                 await forgotten.remember(self.store, self.store.me)
         if before is not None:
             self._drains_changed.set()
+            self.departures.wake()
             names = Names([self.membership.me, *(member.record for member in self.membership.members().values())])
             for event in override_events(before, self.controller.overrides, since=self.started_at, names=names):
                 self.events.emit(*event)
@@ -432,11 +435,11 @@ class NodeRunner:
     async def _refresh(self, since: float | None) -> None:
         controller, before = self.controller, self._builder.state
         needs_times = controller.states.cuts.hearing.again_at < inf  # a cut waits for a check to fail once more
-        owned = controller.owners.by_address
+        drained = controller.drained_addresses()
         results = self.monitor.as_last_heard(with_times_of_failures=needs_times)
         state = await in_slices(controller.look(self._sources.snapshots(), results, trio.current_time()))
         self.prober.wake()
-        if owned is not controller.owners.by_address and owned != controller.owners.by_address:
+        if drained != controller.drained_addresses():
             self._drains_changed.set()  # a drain may cover further backends now
         to_publish = (
             self._steering.outline(),

@@ -144,6 +144,7 @@ async def test_only_a_member_that_is_down_can_be_forgotten_and_no_drain_waits_fo
             with pytest.raises(NotNow):
                 await one.commands.forget(alive.id, by="ann")
         cluster.cut_off(two)
+        cluster.silent.add(2)
         await until_async(lambda: one.runner.controller.members()[two.id].status is MemberStatus.DOWN)
         await one.commands.drain(two.id, **ANN)
         await until_async(

@@ -66,12 +66,25 @@ def wait_until_unused(
             remaining = end - application.clock()
             if remaining <= 0:
                 err(f"the time is up: {clean(str(left))}. It stays drained")
+                _explain_absences(client, {*left.connected, *left.unknown})
                 return exit_codes.TIME_UP
             update(f"draining: {clean(str(left))}", str(left) != before)
             before = str(left)
             application.sleep(min(_POLL_SECONDS, remaining))
     err("no node has connections to it")
     return exit_codes.OK
+
+
+def _explain_absences(client: DaemonClient, pending: set[str]) -> None:
+    def absent(answer: Any) -> list[str]:
+        return sorted(pending.intersection(member["label"] for member in answer["members"] if member["status"] != "alive"))
+
+    _, labels = ask(client, "/v1/members", absent)
+    if labels:
+        err(
+            f"the daemon on {clean(abbreviate(labels, _MAX_NAMES))} is not heard, but its host may still forward connections. "
+            "Start that daemon. If it is gone for good, see 'minuteman members forget --help'"
+        )
 
 
 def require_waits(client: DaemonClient) -> None:

@@ -46,6 +46,7 @@ class HostStates:
         unattended: Hosts that have long answered without their daemon, so that nobody there checks their backends.
         again_at: When to decide again without any news.
         waited_for: Set by the caller: the backends that are out and have open connections, if their host has no daemon.
+        watched: Set by the caller: further addresses to probe, each with a port. These probes give no host a grade.
     """
 
     def __init__(self, table: DesiredTable, probes: Probes) -> None:
@@ -58,6 +59,7 @@ class HostStates:
         self.dead: dict[str, Collection[BackendKey]] = {}
         self.dead_without_daemon: frozenset[BackendKey] = frozenset()
         self.waited_for: frozenset[BackendKey] = frozenset()
+        self.watched: Mapping[str, int] = {}
         self.unattended: frozenset[str] = frozenset()
         self.again_at = inf
         self._table = table
@@ -83,6 +85,8 @@ class HostStates:
         self.departed = {host: _DEPARTURES[news[host].gossip] for host in self.reach if news[host].gossip in _DEPARTURES}
         self._sum_up(probed)
         self.probed = probed | self._decide_without_daemon(news, now)
+        for address in sorted(self.watched.keys() - self.probed.keys()):
+            self.probed[address] = self._probe(BackendKey(address, self.watched[address]), now)
 
     def _decide_without_daemon(self, members: Container[str], now: float) -> dict[str, HostProbes]:
         """Return the hosts that are probed. One that is dead has no connections any more, and is probed until it is back."""

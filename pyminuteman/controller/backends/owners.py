@@ -6,6 +6,7 @@ Each node lists such addresses of its host in the register ``addresses/ID``. Unl
 2. A host's drain, shutdown and leave cover the backends at these addresses.
 3. Gossip travels on another network, so a host's silence proves nothing about them. It is only a reason to probe.
 4. The policy does not know these addresses, and they do not change who checks a backend.
+5. While a node is away, the others keep its list: see :mod:`~pyminuteman.controller.departures`.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ class Owners:
         self._me = me
         self._table = table
         self._absent: dict[NodeId, HostNews] = {}
-        self._switched_off: set[NodeId] = set()
+        self.switched_off: set[NodeId] = set()
         """The hosts that have not been heard since they announced a shutdown. The announcement itself ends with their lease."""
 
     def decide(self, members: Mapping[NodeId, Member], *, shut_down: Collection[NodeId], drained: Container[NodeId]) -> None:
@@ -109,7 +110,7 @@ class Owners:
                 self._absent[node] = HostNews(Gossip.SHUT_DOWN, port)
             elif status is not MemberStatus.ALIVE:
                 self._absent[node] = HostNews(Gossip.UNHEARD, port)
-        self._switched_off = self._switched_off.union(shut_down).intersection(self._absent)
+        self.switched_off = self.switched_off.union(shut_down).intersection(self._absent)
 
     def near(self, members: Mapping[NodeId, Member], tags: Mapping[str, str]) -> dict[str, frozenset[str]]:
         """The value of :attr:`pyminuteman.vips.resolution.Conditions.near`, given this node's tags."""
@@ -130,7 +131,7 @@ class Owners:
             address: news
             for node, news in self._absent.items()
             for address in self.by_node[node]
-            if news.gossip is Gossip.LEFT or node in self._switched_off or self._must_answer(address)
+            if news.gossip is Gossip.LEFT or node in self.switched_off or self._must_answer(address)
         }
 
     def _must_answer(self, address: str) -> bool:

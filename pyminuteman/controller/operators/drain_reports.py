@@ -1,7 +1,8 @@
 """Drain reports: whether a node still has connections to a drained target. Pure.
 
 1. Each node has one own entry per drain: the time of the drain, and whether connections remain.
-2. A node without a report with that time is unknown: it has not seen the drain yet, or its version does not report.
+2. A node without a report with that time is unknown: it has not seen the drain yet, its daemon is away, or its version does
+   not report.
 3. Reporting stops after a day; the drain itself stays until it is undone.
 4. A third field says that the node knows :mod:`~pyminuteman.controller.backends.owners`. One that does not, such as 0.3.0, goes
    on using the backends at a host's listed addresses, so it counts as connected while there are any.

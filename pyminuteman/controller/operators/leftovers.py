@@ -3,23 +3,40 @@
 1. A node that has left or is forgotten loses its drain, and the serials of its pushes.
 2. So does a node that is replaced, but its drain passes to the node in its place: the operator has drained the host.
 3. A node that is merely dead keeps its drain, because it may come back.
+4. One that has left keeps it while a VIP lists a backend on its host. The register ``left-drained/NODE`` marks such a drain,
+   because nodes that start later do not know who has left.
 
 Writes raise :class:`~pyminuteman.kv.errors.StoreError`, and can be repeated.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.operators.overrides import drain_key
-from pyminuteman.kv.operations import Assign, Remove
+from pyminuteman.kv.operations import Assign, Remove, SharedKey
 from pyminuteman.kv.store import Store
 
 PUSHED: Final = "pushed/"
 """The prefix of the registers ``pushed/NODE/SOURCE``."""
+LEFT_DRAINED: Final = "left-drained/"
+
+
+def left_key(node: NodeId) -> SharedKey:
+    """The register that says that a drained node has left."""
+    return SharedKey.register(f"{LEFT_DRAINED}{node}")
+
+
+def read_left(keys: Iterable[SharedKey]) -> set[NodeId]:
+    """The nodes that these registers name. Never raises, whatever other nodes wrote."""
+    nodes = set()
+    for key in keys:
+        with suppress(ValueError):
+            nodes.add(NodeId.parse(key.name.removeprefix(LEFT_DRAINED)))
+    return nodes
 
 
 async def remove_pushes(store: Store, is_gone: Callable[[NodeId], bool]) -> None:

@@ -187,17 +187,16 @@ def vip_verdicts(node: NodeRunner) -> Mapping[Pair, VIPVerdict]:
 
 
 def drain_progress(node: NodeRunner) -> Mapping[OverrideTarget, DrainProgress]:
-    """What the nodes that are present have reported on each drain."""
+    """What the nodes whose hosts may be alive have reported on each drain."""
     drains = node.controller.overrides.drains
     if not drains:
         return {}
-    gone = {MemberStatus.DOWN, MemberStatus.LEFT}
-    present = {key for key, member in node.controller.members().items() if member.status not in gone}
-    present.add(node.membership.me.id)
+    reports = {target: node.store.get_all(drain_reports.report_key(target)) for target in drains}
+    present = node.departures.may_have_connections(reporters=set().union(*reports.values()))
     return {
         target: drain_reports.progress(
             drain,
-            node.store.get_all(drain_reports.report_key(target)),
+            reports[target],
             present,
             needs_lists=isinstance(target, NodeId) and bool(node.controller.owners.in_use(target)),
         )

@@ -1,0 +1,125 @@
+"""Drains tell the truth while daemons and hosts are away. Each test has both sides of one rule."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from pyminuteman.api.views import drains_view
+from pyminuteman.controller.operators import leftovers
+from pyminuteman.ipvs import Destination
+from pyminuteman.kv import SharedKey
+from pyminuteman.vips.model import BackendKey
+from tests.controller.kernel_rig import WEB, vip
+from tests.controller.test_cluster_behaviour import ANN, all_have
+from tests.controller.test_departures import forget, hosts, restarted
+from tests.controller.test_owners import DRAINED, IN_USE, SECOND, TWO, has, two_hosts
+from tests.controller.virtual_cluster import Node
+from tests.support.virtual_time import on_virtual_clock
+
+SERVER, ROW = (None, BackendKey("10.0.0.9", 80)), Destination("10.0.0.9", 80)
+
+
+async def awaited(node: Node, after: float) -> list[str]:
+    await trio.sleep(after)
+    (drain,) = drains_view(await node.status.observe()).drains
+    return [*drain.connected, *drain.unknown]
+
+
+@pytest.mark.parametrize(
+    ("count", "stops_first", "end"), [(2, False, "dead"), (3, True, "dead"), (2, True, "forgotten"), (3, False, "forgotten")]
+)
+@on_virtual_clock
+async def test_a_drain_waits_for_a_host_without_its_daemon_until_it_is_dead_or_forgotten(
+    tmp_path: Path, count: int, stops_first: bool, end: str
+) -> None:
+    async with hosts(count, tmp_path) as (cluster, nodes):
+        one, client, *_ = nodes
+        client.kernel.connect(WEB, ROW, active=1)
+        if stops_first:
+            await client.stop()
+            await trio.sleep(5)
+        await one.commands.drain(SERVER, **ANN)
+        assert await awaited(one, 3) == ["n2"]
+        await client.stop()
+        assert await awaited(one, 3) == ["n2"]
+        cluster.silent.add(2)
+        assert await awaited(one, 7) == ["n2"], "the whole host only pauses"
+        cluster.silent.clear()
+        assert await awaited(one, 70) == ["n2"], "its lease has ended"
+        await one.stop()
+        one = await cluster.start_again(one)
+        one.source.push([vip(WEB, 9)])
+        await one.runner.ready.wait()
+        assert "n2" in await awaited(one, 0)
+        assert await awaited(one, 15) == ["n2"]
+        if end == "dead":
+            cluster.silent.add(2)
+        else:
+            await forget(one, "n2")
+        assert await awaited(one, 15) == []
+
+
+@pytest.mark.parametrize(("silent", "expected"), [({2}, []), ({2, 9}, ["n2"])])
+@on_virtual_clock
+async def test_an_old_death_delays_no_drain_unless_this_host_hears_nobody(
+    tmp_path: Path, silent: set[int], expected: list[str]
+) -> None:
+    async with hosts(2, tmp_path) as (cluster, (one, two)):
+        cluster.cut_off(two)
+        cluster.silent.update(silent)
+        await trio.sleep(20)
+        await one.commands.drain(SERVER, **ANN)
+        assert await awaited(one, 2) == expected
+
+
+@on_virtual_clock
+async def test_the_drain_of_a_host_that_has_left_lasts_as_long_as_its_backend(tmp_path: Path) -> None:
+    async with hosts(3, tmp_path) as (cluster, nodes):
+        one, two, three = nodes
+        one.source.push([vip(WEB, 2, 8, 9)])
+        await one.commands.drain(two.id, **ANN)
+        await two.stop(leave=True)
+        await trio.sleep(5)
+        three, one = await restarted(cluster, three), await restarted(cluster, one)
+        one.source.push([vip(WEB, 2, 8, 9)])
+        four = await cluster.start()
+        await trio.sleep(70)
+        await all_have([one, three, four], {2: 0, 8: 1, 9: 1})
+        one.source.push([vip(WEB, 8, 9)])
+        await trio.sleep(65)
+        assert not one.runner.store.shared()
+
+
+def test_unreadable_marks_are_ignored() -> None:
+    assert leftovers.read_left([leftovers.left_key(TWO.id), SharedKey.register("left-drained/x")]) == {TWO.id}
+
+
+@pytest.mark.parametrize(("end", "is_drained"), [("shutdown", False), ("shutdown", True), ("leave", True), ("death", True)])
+@on_virtual_clock
+async def test_an_address_stays_out_with_its_host_until_it_answers_without_it(end: str, is_drained: bool) -> None:
+    async with two_hosts() as (cluster, one, two):
+        if is_drained:
+            await one.commands.drain(two.id, **ANN)
+        if end == "shutdown":
+            await two.commands.announce_shutdown()
+        await trio.sleep(1)
+        await two.stop(leave=end == "leave")
+        await trio.sleep(15)
+        assert not one.kernel.weights(WEB).get(72), "its host still runs"
+        cluster.silent.add(2)
+        if end == "death":
+            await trio.sleep(30)
+            assert one.kernel.weights(WEB) == DRAINED, "only the cluster's network may have failed"
+            cluster.silent.add(72)
+            await trio.sleep(3)
+            cluster.silent.remove(72)
+        await all_have([one], IN_USE, seconds=15 if is_drained else 7)
+        await all_have([await cluster.start()], IN_USE)
+        cluster.silent.clear()
+        back = await restarted(cluster, two)
+        await has(back, SECOND)
+        await one.commands.drain(back.id, **ANN)
+        await all_have([one], DRAINED)
