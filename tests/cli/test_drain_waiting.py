@@ -15,7 +15,7 @@ import pytest
 from pyminuteman.cli import exit_codes
 from pyminuteman.controller.operators.drain_reports import DrainProgress
 from pyminuteman.controller.operators.overrides import Override
-from tests.api.double import ME, OTHER, TWO
+from tests.api.double import DEAD, ME, OTHER, TWO
 from tests.api.test_client import Running
 from tests.cli.conftest import Console
 
@@ -173,3 +173,9 @@ def test_drain_list_shows_nodes_with_connections(drain: Any, running: Running) -
     running.tell("sync")
     assert re.fullmatch(r"node two  \S+  none  root  disk", drain("list").stdout.splitlines()[1])
     assert json.loads(drain("list", "-o", "json").stdout)["drains"][0]["connected"] == []
+
+
+def test_a_timeout_says_which_daemon_to_start(drain: Any, running: Running) -> None:
+    running.double.left = frozenset({OTHER}), frozenset({DEAD})
+    said = drain("backend", BACKEND, "--wait", "1s", expect=exit_codes.TIME_UP)
+    assert "the daemon on three is not heard" in said.stderr

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from random import Random
 
 import pytest
 import trio
@@ -12,6 +13,8 @@ import trio
 from pyminuteman._util.packing import packb
 from pyminuteman.api.views import status_view
 from pyminuteman.controller.backends import owners
+from pyminuteman.controller.backends.hosts import HostStates
+from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.operators.drain_reports import knows_lists, report_key
 from pyminuteman.controller.status.reader import drain_progress
@@ -193,3 +196,10 @@ async def test_the_status_says_how_to_use_the_servers_of_a_host_that_has_left() 
         text = await problems(one)
         assert "its host has left the cluster" in text
         assert "minuteman members forget n2" in text
+
+
+def test_a_watched_host_is_probed_without_a_backend_and_gets_no_grade() -> None:
+    hosts = HostStates(DesiredTable(), Probes(Random(0)))  # noqa: S311 - of a test
+    hosts.watched = {SECOND: 61420}
+    hosts.decide({}, 0.0)
+    assert (list(hosts.probed), hosts.reach) == ([SECOND], {})
