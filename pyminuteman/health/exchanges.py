@@ -17,7 +17,7 @@ import trio
 
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.health.checks import OUTPUT_MAX_BYTES, CheckFailed, ConnectionRefused, connected, failure_of
-from pyminuteman.health.refusals import has_just_refused
+from pyminuteman.health.refusals import note_refusal, note_reply, note_silence
 from pyminuteman.vips.health_check import DNS_TYPES
 
 _HEADER: Final = struct.Struct("!2s5H")
@@ -51,7 +51,7 @@ class DatagramCheck:
     """Sends one datagram. With ``expect``, it passes when the reply contains that.
 
     Without, it passes unless an ICMP error comes within ``wait_seconds``: many services answer only what they understand.
-    Under traffic, the clients get those errors in its place, so theirs count too (:mod:`pyminuteman.health.refusals`).
+    Clients and other checks use those errors up, so earlier ones count too (:mod:`pyminuteman.health.refusals`).
     """
 
     address: str
@@ -68,10 +68,12 @@ class DatagramCheck:
                 raise _lacks(self, self.expect)
 
     async def _wait_for_refusal(self, sock: trio.socket.SocketType) -> None:
+        sent_at = trio.current_time()
         with trio.move_on_after(self.wait_seconds):
             await sock.recv(1)
+            note_reply(self.address, self.port)
             return
-        if has_just_refused(self.address, self.port):
+        if note_silence(self.address, self.port, sent_at):
             raise ConnectionRefused(f"{format_endpoint(self.address, self.port)}: a datagram from this host was refused")
 
 
@@ -123,6 +125,8 @@ async def exchange(address: str, port: int, kind: socket.SocketKind, message: by
         except ConnectionResetError as error:  # the server had accepted it, so this is no refusal
             raise CheckFailed(f"{format_endpoint(address, port)}: {error.strerror}") from None
         except OSError as error:
+            if kind == socket.SOCK_DGRAM and isinstance(error, ConnectionRefusedError):
+                note_refusal(address, port)
             raise failure_of(error, address, port) from None
 
 
