@@ -8,7 +8,9 @@ import pytest
 
 from pyminuteman.controller.backends import nudges
 from pyminuteman.controller.backends.chances import CHANCES_MAX, HOLD_SECONDS, Chances
+from pyminuteman.controller.backends.probes import AWAITED_PER_SECOND
 from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.health.monitor import Health
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.vips.model import VIP, Backend, VIPKey
@@ -77,6 +79,44 @@ def test_a_vip_is_left_out_of_the_rules_while_all_its_backends_are_proved_bad() 
         kernel.run(5)
         kernel.chances.review_dead_services()
         assert not kernel.chances.dead_services
+
+
+def full_outage(*sizes: int, has_check: bool = False) -> tuple[Kernel, list[VIP]]:
+    """VIPs with so many backends, which all refuse. Each has refused a client. The usual VIP works beside them."""
+    vips = [
+        VIP(VIPKey.tcp(f"11.0.1.{at}", 80), tuple(Backend(f"10.1.{at}.{n + 1}", 80) for n in range(size)))
+        for at, size in enumerate(sizes, 1)
+    ]
+    kernel = Kernel(web(), *vips)
+    keys = [one.key for vip in vips for one in vip.backends]
+    kernel.answers |= dict.fromkeys(keys, REFUSED)
+    if has_check:  # it is so slow that it never sees the return
+        kernel.knows(checks=dict.fromkeys(keys, Health(False, True, kernel.now, "refused", failure=REFUSED, has_passed=True)))
+    for vip in vips:
+        assert kernel.refuses((vip.backends[0].address, 80))[0] == "passes"
+    return kernel, vips
+
+
+@pytest.mark.parametrize("has_check", [False, True])
+@pytest.mark.parametrize("sizes", [(3,), (40, 40, 40), (3, 200)])
+def test_dead_vips_do_not_crowd_out_retries_and_use_a_returned_server_within_a_second(sizes, has_check: bool) -> None:
+    kernel, (first, *_) = full_outage(*sizes, has_check=has_check)
+    before = kernel.states.probes.probes_total
+    kernel.run(20)
+    assert kernel.states.probes.probes_total - before < 20 * 1.15 * min(AWAITED_PER_SECOND, 2 * sum(sizes))
+    assert kernel.chances.reported() == {VIP_PLACE}
+    kernel.answers[key(1)] = REFUSED
+    assert kernel.refuses(1) == ("dropped", 0.01)
+
+    returned, stopped, *_ = first.backends
+    del kernel.answers[returned.key]
+    kernel.run(0.6)
+    assert [one for one in first.backends if kernel.table.takes_connections(first.key, one.key)] == [returned]
+    kernel.chances.review_dead_services()
+    assert kernel.chances.reported() == {VIP_PLACE, (first.key.host, 80)}
+    before = len(kernel.times(stopped.key))
+    kernel.run(5)
+    assert len(kernel.times(stopped.key)) <= before + 1, "nobody waits for the others now"
 
 
 def test_a_doubt_leaves_a_vip_in_the_rules() -> None:

@@ -10,6 +10,7 @@
    until the VIP's other backends have answered a probe, or are out too.
 6. A refusal by a backend that was withdrawn a moment ago is treated like any other.
 7. A service whose backends are all proved bad is left out of the rules, so that its refusals do not crowd out those of others.
+   They then cause no probes, so its backends are probed regularly instead.
 
 A report names the backend, but not the VIP. If several VIPs use that backend, an alternative behind any of them is enough. At
 worst, a client of another one is then refused a second later.
@@ -146,23 +147,18 @@ class Chances:
 
     def review_dead_services(self) -> None:
         """Let the rules report the services again that have a backend now. Call it after a decision."""
-        self.dead_services = frozenset((key, is_ipv6) for key, is_ipv6 in self.dead_services if self._is_dead(key, is_ipv6))
-
-    def _is_dead(self, key: VIPKey, is_ipv6: bool) -> bool:
-        vip = self._states.table.vips.get(key)
-        if vip is None:
-            return False
-        return all(self._states.is_ruled_out(vip, one) for one in vip.backends if (":" in one.address) == is_ipv6)
+        self.dead_services = frozenset(service for service in self.dead_services if self._states.is_dead(*service))
 
     def settle(self, now: float) -> list[Decision]:
         """Decide on the held refusals, as far as that is possible."""
         decisions: list[Decision] = []
+        dead_before = self.dead_services
         for (server, keys), waiting in list(self._held.items()):
             others = self._alternatives(server, keys, waiting[0].at)
             verdict = self._any_answers(others, waiting[0].at, now)
             if verdict is Verdict.BAD:  # not before a refusal, so that the outage of an idle VIP changes no rule
                 is_ipv6 = ":" in server[0]
-                self.dead_services |= {(key, is_ipv6) for key in keys if self._is_dead(key, is_ipv6)}
+                self.dead_services |= {(key, is_ipv6) for key in keys if self._states.is_dead(key, is_ipv6)}
             while waiting and (verdict is not Verdict.UNKNOWN or now >= waiting[0].at + HOLD_SECONDS):
                 packet, attempt, _, is_icmp = waiting.pop(0)
                 is_retried = self._any_may_answer(others) if verdict is Verdict.UNKNOWN else verdict is Verdict.GOOD
@@ -176,6 +172,8 @@ class Chances:
                     self.nudges.add(attempt, keys, now)
             if not waiting:
                 del self._held[server, keys]
+        if self.dead_services != dead_before:
+            self._states.await_returns(self.dead_services, now)
         return decisions
 
     def take_nudges(self, now: float) -> list[Nudge]:

@@ -14,11 +14,12 @@ A probe is the beginning of one TCP connection. Times are seconds of a monotonic
 6. A host is probed at its daemon's port and, if that is silent, at one backend. A refusal is an answer.
 7. On a host without a daemon, a full queue must not pass for death. So every other probe of its backend is a bare ACK, which a
    kernel refuses however full its queues are. A packet on an open connection is an answer too.
+8. Probes of a failing backend become rarer, unless clients wait for its return because their service has no other.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
@@ -52,6 +53,8 @@ _EAGER_SECONDS: Final = 0.05
 _WATCH_SECONDS: Final = 2.0
 _HOST_SECONDS: Final = 1.0
 _BACKOFF_MIN_SECONDS, _BACKOFF_MAX_SECONDS = 0.5, 8.0
+AWAITED_PER_SECOND: Final = 250.0
+"""The probes that rule 8 may add, for all services together."""
 _DEAD_ROUNDS: Final = 5
 """Silent rounds that a dead host takes too, so that a pause of this process does not count towards the time."""
 
@@ -101,6 +104,8 @@ class Probes:
         self._of_failing: _Queue = []
         """These come second, so that many dead backends cannot delay the probes for which clients wait."""
         self._order = count()
+        self._awaited: Mapping[BackendKey | str, float] = {}
+        """The longest pause for each backend whose return clients wait for."""
 
     # Reasons to probe
 
@@ -145,6 +150,22 @@ class Probes:
             probes.result = None
             probes.streak = 0
         self.ask(key, now)
+
+    def await_returns(self, services: Collection[Collection[BackendKey]], now: float) -> None:
+        """Set the known backends of each service whose clients wait for one to return."""
+        pauses: dict[BackendKey | str, float] = {}
+        rate_left = AWAITED_PER_SECOND
+        # Each service gets an equal share, and what a small one does not need goes to the larger ones.
+        for done, keys in enumerate(sorted(services, key=len)):
+            share = rate_left / (len(services) - done)
+            new = [key for key in keys if key not in pauses]
+            pause = max(_BACKOFF_MIN_SECONDS, len(new) / share)
+            rate_left -= len(new) / pause
+            for key in new:
+                pauses[key] = pause
+                if key not in self._awaited:
+                    self._schedule(key, self.backends[key], now + pause * self.rng.random())
+        self._awaited = pauses
 
     def note_timeouts(self, key: BackendKey, reason: str, at: float) -> None:
         """Take the timeouts of a check that only connects as silent probes, and go on from there."""
@@ -261,7 +282,7 @@ class Probes:
         else:
             is_news = self._record_backend(probes, probe, result, now, is_late=is_late)
             probes.reason = reason if probes.result is result else probes.reason
-            pause = self._pause_seconds(probes, now)
+            pause = min(self._pause_seconds(probes, now), self._awaited.get(probe.subject, inf))
         if result is not Result.SILENT:
             probes.answered_at = now
         if result is Result.PASSED and not probe.path:

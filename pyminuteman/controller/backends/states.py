@@ -15,6 +15,7 @@ from typing import Final
 
 from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.addresses import WILDCARDS
 from pyminuteman.controller.backends import roles, rule, siblings
 from pyminuteman.controller.backends.comparison import Lag
 from pyminuteman.controller.backends.cuts import Cuts
@@ -82,6 +83,8 @@ class BackendStates:
         """The backends whose default check fails in a way that overload can explain too."""
         self._good_siblings: dict[tuple[VIPKey, bool], bool] = {}
         """By VIP and address family, within one decision. Each failing backend would search its VIP again."""
+        self._awaited: set[tuple[VIPKey, bool]] = set()
+        """The dead services that have refused a client, by VIP and whether they have IPv6."""
         self._decisions = 0
         self._out: frozenset[BackendKey] = frozenset()
         self._out_as_of = 0, 0
@@ -131,6 +134,7 @@ class BackendStates:
             spared=self.cuts.spared,
             departed=self.hosts.departed,
         )
+        self.await_returns((), now)
         self._decisions += 1
         return self._last
 
@@ -281,7 +285,7 @@ class BackendStates:
             is_interchangeable=are_interchangeable(vip.settings),
             check=Verdict.UNKNOWN if check is None else check.verdict,
             has_own_check=pair in known.of_vips,
-            default_failure=(known.checks[key].failure or Result.FAILED) if key in self.failing else None,
+            default_failure=self._default_failure(key),
             is_timing_out=key in self._timing_out,
             is_reported=pair in self._reports,
             rise=self.probes.policy.rise,
@@ -296,6 +300,14 @@ class BackendStates:
             before=self._last.troubles.get(pair, Trouble.NONE),
             was_unhealthy=pair in self._last.unhealthy,
         )
+
+    def _default_failure(self, key: BackendKey) -> Result | None:
+        if key not in self.failing:
+            return None
+        health, probes = self._known.checks[key], self.probes.backends.get(key)
+        if probes is not None and probes.result is Result.PASSED and probes.checked_at > health.since:
+            return Result.FAILED  # it has yet to pass its check, but is better than those that still refuse
+        return health.failure or Result.FAILED
 
     def _follow_probes(self, vip: VIP, keys: Collection[BackendKey], now: float) -> dict[bool, rule.Siblings]:
         """Tell the probes of a VIP's troubled backends what the table knows. Return what their siblings do, for IPv6 or not."""
@@ -373,6 +385,25 @@ class BackendStates:
         if not probes.lapses and not probes.fails:
             self.probes.note_lost_syn(backend.key, now)
             self.suspect(vip, [backend], Result.REFUSED, now)  # as urgently as after a refusal, since a client is waiting
+
+    def await_returns(self, services: Iterable[tuple[VIPKey, bool]], now: float) -> None:
+        """Probe the backends of these services often for as long as they are dead, beside those of earlier calls."""
+        self._awaited = {service for service in self._awaited.union(services) if self.is_dead(*service)}
+        awaited = []
+        for key, is_ipv6 in sorted(self._awaited, key=lambda service: (service[0].sort_key, service[1])):
+            vip = self.table.vips[key]
+            backends = self.usable(vip, WILDCARDS[is_ipv6])
+            for backend in backends:
+                self._probes_of(vip, backend)
+            awaited.append([backend.key for backend in backends])
+        self.probes.await_returns(awaited, now)
+
+    def is_dead(self, key: VIPKey, is_ipv6: bool) -> bool:
+        """Whether all of a VIP's backends of one address family were ruled out at the last decision."""
+        vip = self.table.vips.get(key)
+        if vip is None:
+            return False
+        return all(self.is_ruled_out(vip, one) for one in vip.backends if (":" in one.address) == is_ipv6)
 
     def usable(self, vip: VIP, like: str) -> list[Backend]:
         """The backends that could take a connection, in the family of the address ``like``."""
