@@ -60,6 +60,7 @@ class HttpError(MinutemanError):
         location: Where a redirect leads to; empty without one. It may repeat the query, so do not log it.
         retry_after_seconds: The server's ``Retry-After``, or None.
         body: The response body (up to 64 KiB), for APIs that put error details there. Do not log it.
+        errno: The system's error number if the request could not be sent, or None.
     """
 
     def __init__(
@@ -70,12 +71,14 @@ class HttpError(MinutemanError):
         location: str = "",
         retry_after_seconds: float | None = None,
         body: str = "",
+        errno: int | None = None,
     ) -> None:
         super().__init__(reason)
         self.status = status
         self.location = location
         self.retry_after_seconds = retry_after_seconds
         self.body = body
+        self.errno = errno
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -319,7 +322,7 @@ class HttpClient:
         except (httpx2.InvalidURL, httpx2.LocalProtocolError, UnicodeEncodeError):  # their messages quote what is invalid
             raise HttpError(f"{shown}: the URL or a header is invalid") from None
         except httpx2.HTTPError as error:
-            raise HttpError(f"{shown}: {_reason(error, hidden)}") from None
+            raise HttpError(f"{shown}: {_reason(error, hidden)}", errno=_errno(error)) from None
         answer = HttpResponse(response, shown, hidden)
         try:
             if not response.is_success:
@@ -412,6 +415,18 @@ def _reason(error: httpx2.HTTPError, secrets: Iterable[str]) -> str:
         text, cause = str(cause), cause.__cause__ or cause.__context__
     kind = type(error).__name__
     return printable(f"{kind}: {_masked(text, secrets)}" if text else kind, "?")
+
+
+def _errno(error: BaseException) -> int | None:
+    """Return the first error number in the chain of causes."""
+    cause: BaseException | None = error
+    while cause is not None:
+        if isinstance(cause, ssl.SSLError):
+            return None  # its numbers are OpenSSL's
+        if isinstance(cause, OSError) and cause.errno is not None:
+            return cause.errno
+        cause = cause.__cause__ or cause.__context__
+    return None
 
 
 async def _refusal(answer: HttpResponse) -> HttpError:

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-UNRESOLVED: Final = "the host name"
-"""A source's problem begins with this if a lookup has failed. That is no mistake in a file, and leaves nothing out."""
 _MAX_DIGITS: Final = 20  # of 2**64; int() takes quadratic time, and raises beyond 4,300 digits
 
 

@@ -73,6 +73,9 @@ class SourceProblem(Struct):
 
     where: str
     reason: str
+    kind: Annotated[str, described("invalid, ignored (no VIP file) or unresolved (a host name); more may be added.")] = (
+        "invalid"
+    )
 
 
 class Source(Struct):

@@ -130,7 +130,7 @@ def _source(runner: RunnerStatus) -> schema.Source:
         age_seconds=None if runner.age_seconds is None else round(runner.age_seconds, 3),
         reason=runner.status.reason,
         vips=0 if state is None else len(state.vips),
-        problems=[schema.SourceProblem(problem.where, problem.reason) for problem in problems],
+        problems=[schema.SourceProblem(problem.where, problem.reason, problem.kind) for problem in problems],
     )
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from pyminuteman._util.strings import UNRESOLVED, counted
+from pyminuteman._util.strings import counted
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.columns import Plain, aligned
 from pyminuteman.cli.daemon_api import ask, socket_option
@@ -104,7 +104,7 @@ def _tables(status: Plain, now: datetime) -> Iterator[str]:
     yield from (f"  {line}" for line in aligned(sources))
     for source in status["sources"]:
         for problem in source["problems"]:
-            if not problem["reason"].startswith(UNRESOLVED):  # those stand among the node's problems
+            if problem.get("kind") != "unresolved":  # those stand among the node's problems
                 yield f"  {source['name']}: left out: {problem['where']}: {problem['reason']}"
     kernels = [
         (

@@ -206,7 +206,7 @@ def _with_reason(result: Result, refusals: Sequence[Any], *, has_daemon: bool) -
                 "or to vip_networks of the [[policy.rule]] for its source"
             )
         return replace(result, verdict=verdict._replace(what=what, fix=fix))
-    if not has_daemon and verdict.fix.startswith(("minuteman vips", "minuteman backends")):
+    if not has_daemon and verdict.fix_needs_daemon:
         return replace(result, verdict=verdict._replace(fix="start the daemon; `minuteman ipvs list` shows what IPVS has"))
     return result
 
@@ -216,7 +216,7 @@ def _with_holder(result: Result, floating: FloatingAddress) -> Result:
     verdict = result.verdict
     if verdict.step is not Step.IPVS:
         return result
-    if floating.holder is not None and result.place != HOST and verdict.what.startswith("it was answered"):
+    if floating.holder is not None and result.place != HOST and verdict.has_bypassed_ipvs:
         what = (
             "it was answered, but not through this host's IPVS. "
             f"That is right for a client on the LAN, if the holder, {floating.holder}, is another host"

@@ -7,7 +7,6 @@ from typing import Final
 
 import trio
 
-from pyminuteman._util.strings import UNRESOLVED
 from pyminuteman.api.problems.vips import explain_refusal
 from pyminuteman.api.problems.wording import LISTED_MAX
 from pyminuteman.config.checks import Remark
@@ -15,14 +14,12 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.node import composition as make
 from pyminuteman.sources.base import Source, SourceState, awaits_lookups
-from pyminuteman.sources.file import IGNORED
 from pyminuteman.vips.check_files import closed_to_service
 from pyminuteman.vips.model import VIP
 
 _READ_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.3
 """A little more than a state waits for its host names."""
-_NO_MISTAKES: Final = (IGNORED, UNRESOLVED)
 
 
 def rehearse(config: Configuration, kinds: Collection[str]) -> tuple[list[Remark], list[Remark]]:
@@ -43,8 +40,8 @@ def rehearse(config: Configuration, kinds: Collection[str]) -> tuple[list[Remark
         unresolved = [VIP(key) for key in dict.fromkeys(name.vip for name in state.host_names) if key in state.unknown]
         vips = [*state.vips, *unresolved]
         claims = claims_of(source.name, vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ())
-        invalid = [str(problem) for problem in state.problems if not problem.reason.startswith(_NO_MISTAKES)]
-        ignored = [str(problem) for problem in state.problems if problem.reason.startswith(_NO_MISTAKES)]
+        invalid = [str(problem) for problem in state.problems if problem.kind == "invalid"]
+        ignored = [str(problem) for problem in state.problems if problem.kind != "invalid"]
         mistakes += _remarks(index, [*invalid, *map(explain_refusal, policy.judge(claims, hosts).refusals)])
         warnings += _remarks(index, [*ignored, *closed_to_service(vip.settings.check for vip in state.vips)])
     return mistakes, warnings

@@ -13,7 +13,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from pyminuteman._util.strings import UNRESOLVED
 from pyminuteman.sources.address_cache import Answer
 from pyminuteman.sources.backend_rows import NamedBackend
 from pyminuteman.sources.base import BackendName, SourceProblem, SourceState
@@ -108,8 +107,8 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
         outcome = "it keeps its last addresses"
         if not found:
             outcome = "it gives no backend, and a VIP that has no other backend stays as it was"
-        reason = f"{UNRESOLVED} {name} {trouble}; {outcome}. Try 'getent ahosts {name}'"
-        problems.append(SourceProblem(listed.where, reason))
+        reason = f"the host name {name} {trouble}; {outcome}. Try 'getent ahosts {name}'"
+        problems.append(SourceProblem(listed.where, reason, kind="unresolved"))
     return _Resolved(vip.with_backends(backends.values()), names, problems)
 
 

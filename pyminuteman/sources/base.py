@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, Final, NamedTuple, NoReturn, Protocol, Self
+from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol, Self
 
 import trio
 
@@ -38,10 +38,13 @@ class SourceProblem:
     Attributes:
         where: The place: a file and key, a task and label.
         reason: What is wrong with it, and what is accepted.
+        kind: ``invalid`` for a mistake, ``ignored`` for a file that is no VIP file, and ``unresolved`` for a host name whose
+            lookup has failed, which leaves nothing out.
     """
 
     where: str
     reason: str
+    kind: Literal["invalid", "ignored", "unresolved"] = field(default="invalid", kw_only=True, compare=False, repr=False)
 
     def __str__(self) -> str:
         return f"{self.where}: {self.reason}"
@@ -144,14 +147,18 @@ class SourceStatus:
     reason: str = ""
     """The current error; empty when healthy."""
     counters: dict[str, int] = field(default_factory=dict)
+    problem: SourceProblem | None = field(default=None, kw_only=True, compare=False, repr=False)
+    """The problem of the source's state that ``reason`` repeats, if any."""
 
     def good(self, now: float) -> None:
         self.last_good_at, self.failing_since, self.failures, self.reason = now, None, 0, ""
+        self.problem = None
 
     def failed(self, now: float, reason: str) -> None:
         self.failing_since = now if self.failing_since is None else self.failing_since
         self.failures += 1
         self.reason = reason
+        self.problem = None
 
 
 class Source(Protocol):

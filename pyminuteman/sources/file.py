@@ -255,10 +255,11 @@ class FileSource:
     def _publish(self, names: FileNames, scan: _Scan, *, published: bool) -> bool:
         self.status.counters["looks"] += 1
         self.status.counters["files_read"] += scan.files_read
-        errors = [f"{path}: {content.complaint}" for path, content in scan.contents.items() if content.error]
+        errors = [SourceProblem(path, content.complaint) for path, content in scan.contents.items() if content.error]
         if errors:
             more = f" (and {len(errors) - 1} more files)" if len(errors) > 1 else ""
             self._failed(f"{errors[0]}{more}")
+            self.status.problem = errors[0]
         elif not scan.unsettled:
             self.status.good(trio.current_time())
         if not published and scan.unsettled:
@@ -361,7 +362,7 @@ class FileSource:
 
     def _ignored(self, path: str) -> _Content:
         reason = f"{IGNORED} file names in this directory must end in {' or '.join(sorted(self._suffixes))}"
-        return _Content(problems=(SourceProblem(path, reason),), ever_good=True)
+        return _Content(problems=(SourceProblem(path, reason, kind="ignored"),), ever_good=True)
 
     def _read(self, path: Path, old: _Content) -> _Content:
         stamp: tuple[int, ...] = ()

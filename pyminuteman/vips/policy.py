@@ -9,7 +9,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import lru_cache
 from typing import Final
@@ -136,6 +136,7 @@ class Refusal:
     Attributes:
         claimant: Source and principal.
         detail: The owner of the place, the kind of address, or the like. May be empty.
+        allows_no_address: Whether the rule that has refused the VIP has no ``vip_networks`` at all.
     """
 
     vip: VIPKey
@@ -144,6 +145,7 @@ class Refusal:
     reason: RefusalReason
     detail: str = ""
     backend: BackendKey | None = None
+    allows_no_address: bool = field(default=False, kw_only=True, compare=False, repr=False)
 
     def __str__(self) -> str:
         source, principal = self.claimant
@@ -251,7 +253,9 @@ class Policy:
         if verdict is None and not any(low <= key.port <= high for low, high in rule.ports):
             ranges = " ".join(f"{low}-{high}" for low, high in rule.ports)
             verdict = RefusalReason.PORT, f"allowed: {ranges or 'none'}"
-        return None if verdict is None else _refusal(claim, *verdict)
+        if verdict is None:
+            return None
+        return replace(_refusal(claim, *verdict), allows_no_address=not rule.vip_networks.texts)
 
     def _without_refused_backends(self, claim: Claim, hosts: Collection[str], refusals: list[Refusal]) -> Claim:
         rule = self._rule(claim)

@@ -11,7 +11,7 @@ from pyminuteman.api.problems import problems
 from pyminuteman.controller.backends.shared_results import VIPVerdict
 from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.status.snapshot import Observation
-from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.base import SourceProblem, SourceState, SourceStatus
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPSettings
@@ -42,6 +42,17 @@ def test_what_a_refused_edit_has_left_in_use_is_one_problem() -> None:
     runner = replace(observation().runners[0], state=SourceState(), kept=(kept, kept))
     (text,) = texts("source_problem", observation(runners=(runner,)))
     assert "tcp://198.18.0.1:80 (and 1 more) stays in use, because the edit that removed it added tcp://192.18.0.1:80" in text
+
+
+def test_a_source_problem_is_sorted_by_its_fields_and_not_by_its_words() -> None:
+    broken = SourceProblem("a.toml", "no TOML")
+    problems = broken, SourceProblem("b.toml", "the host name is too long"), SourceProblem("c.toml", "no db", kind="unresolved")
+    status = SourceStatus(reason="in other words", problem=broken)
+    runner = replace(observation().runners[0], state=SourceState((), problems), status=status)
+    assert texts("source_problem", observation(runners=(runner,))) == [
+        "source web: c.toml: no db",
+        "source web: 1 left out, such as b.toml: the host name is too long",
+    ]
 
 
 def test_conflicting_settings_are_one_problem() -> None:

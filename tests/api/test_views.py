@@ -98,7 +98,7 @@ def test_status_view() -> None:
         ("web", "good", 1, 1.0),
         ("empty", "waiting", 0, None),
     ]
-    assert found["sources"][0]["problems"] == [{"where": "web.toml: line 3", "reason": "no address"}]
+    assert found["sources"][0]["problems"] == [{"where": "web.toml: line 3", "reason": "no address", "kind": "invalid"}]
     assert found["kernel"] == [
         {
             "namespace": "",

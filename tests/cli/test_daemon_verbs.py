@@ -79,7 +79,7 @@ def test_status_shows_problems_and_components(verb: Any) -> None:
 
 def test_status_does_not_say_that_a_failing_host_name_is_left_out(verb: Any) -> None:
     status = json.loads(verb("status", "-o", "json").stdout)
-    status["sources"][0]["problems"].append({"where": "web.toml", "reason": "the host name db cannot be looked up"})
+    status["sources"][0]["problems"].append({"where": "web.toml", "reason": "in any words", "kind": "unresolved"})
     left_out = [line for line in status_lines(status, datetime.now(UTC)) if "left out: " in line]
     assert left_out == ["  web: left out: web.toml: line 3: no address"]
 

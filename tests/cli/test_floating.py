@@ -118,7 +118,7 @@ def test_trace_does_not_blame_a_standby(daemon: Daemon, monkeypatch: pytest.Monk
         return daemon("trace", f"{ADDRESS}:80", expect=code).stdout
 
     monkeypatch.setattr(trace, "services", lambda _: [])
-    elsewhere = Verdict(Step.IPVS, "it was answered, but IPVS did not balance it", "minuteman doctor --fix")
+    elsewhere = Verdict(Step.IPVS, "in any words", "minuteman doctor --fix", has_bypassed_ipvs=True)
     assert "floating" not in traced("guest", elsewhere, exit_codes.FAILED)
     daemon.set(OTHER, ME)
     assert f"The floating address {ADDRESS} on eth0 has the holder two" in traced("guest", elsewhere, exit_codes.OK)

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Sequence
 from typing import Final
 
-from pyminuteman._util.strings import UNRESOLVED, abbreviate, counted
+from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
 from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.kernel.status import KernelStatus
@@ -59,14 +59,14 @@ def _of_source(runner: RunnerStatus) -> Found:
     if state in {"stale", "failing"}:
         yield f"source_{state}", f"source {runner.name}: {runner.status.reason or 'it does not answer'}"
     problems = () if runner.state is None else runner.state.problems
-    unresolved = [problem for problem in problems if problem.reason.startswith(UNRESOLVED)]
+    unresolved = [problem for problem in problems if problem.kind == "unresolved"]
     for problem in unresolved[:LISTED_MAX]:
         yield "source_problem", f"source {runner.name}: {problem}"
     if more := unresolved[LISTED_MAX:]:
         yield "source_problem", f"source {runner.name}: {len(more)} more host names fail; 'minuteman vips show' lists them"
-    problems = tuple(problem for problem in problems if not problem.reason.startswith(UNRESOLVED))
+    problems = tuple(problem for problem in problems if problem.kind != "unresolved")
     # An invalid file is also the reason why its source fails.
-    if left_out := [problem for problem in problems if not runner.status.reason.startswith(str(problem))]:
+    if left_out := [problem for problem in problems if problem != runner.status.problem]:
         yield "source_problem", f"source {runner.name}: {len(left_out)} left out, such as {left_out[0]}"
     if runner.kept:
         yield "source_problem", f"source {runner.name}: {_kept(runner.kept)}"

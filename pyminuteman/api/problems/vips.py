@@ -44,7 +44,7 @@ def _reason_and_remedy(refusal: Refusal) -> str:
     detail = f" ({refusal.detail})" if refusal.detail else ""
     if refusal.reason is not RefusalReason.ADDRESS:
         return f"{refusal.reason}{detail}. {_REMEDIES[refusal.reason]}"
-    if refusal.detail == "allowed: none":  # as for labels by default, where ipvs.managed alone would not help
+    if refusal.allows_no_address:  # as for labels by default, where ipvs.managed alone would not help
         return (
             "that source may not choose addresses. Use a name, or set the vip_networks of a [[policy.rule]]. "
             "Rules replace the default: cover all sources"

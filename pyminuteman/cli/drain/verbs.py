@@ -223,7 +223,7 @@ def _backend_change(client: DaemonClient, route: str, body: dict[str, Any], verb
     return _Change(route, body, f"{verb} backend {body['backend']}{where}", rows)
 
 
-def _lines(change: _Change) -> list[str]:
+def _lines(change: _Change, *, only_last: bool = False) -> list[str]:
     """A line per affected backend, flagged if its VIP would have no other that takes connections."""
     concerned = {(vip["vip"], row["address"], row["port"]) for vip, row in change.backends}
     lines = []
@@ -233,7 +233,10 @@ def _lines(change: _Change) -> list[str]:
             for other in vip["backends"]
             if other["state"] == "in" and (vip["vip"], other["address"], other["port"]) not in concerned
         ]
-        last = "" if others or row["state"] != "in" else _LAST
+        is_last = not others and row["state"] == "in"
+        if only_last and not is_last:
+            continue
+        last = _LAST if is_last else ""
         lines.append(f"{vip['vip']} -> {format_endpoint(row['address'], row['port'])} ({state_word(row)}){last}")
     return lines
 
@@ -260,7 +263,7 @@ def _submit(
             require_waits(client)
         change = find(client)
         lines = _lines(change) if removes_traffic else []
-        to_confirm = lines if "node" in change.body else [line for line in lines if line.endswith(_LAST)]
+        to_confirm = _lines(change, only_last="node" not in change.body) if removes_traffic else []
         is_confirmed = yes or not removes_traffic
         if not dry_run:
             # The addresses come first, because a long list is cut.

@@ -44,6 +44,8 @@ class PartResult:
     seconds: float = 0.0
     truncated: bool = False
     content: bytes = b""
+    is_skipped: bool = False
+    """Whether it was not asked for, because an earlier part has failed."""
 
     def plain(self) -> dict[str, Any]:
         """The manifest entry."""

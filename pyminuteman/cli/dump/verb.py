@@ -109,13 +109,16 @@ def dump_command(
     doctor = partial(findings, config_path, config, host_check_options(options))
     host = host_parts(application, device=options["device"], doctor=doctor, log=log, connections=connections, seconds=timeout)
     rows: list[dict[str, Any]] = []
+    skipped: set[str] = set()
     with _create(target) as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
         for part in _collect_all([*api_parts(path, timeout), *host]):
             if part.state == "ok":
                 _add(archive, f"{directory}/{part.name}", part.content, now)
+            if part.is_skipped:
+                skipped.add(part.name)
             rows.append(part.plain())
         _add(archive, f"{directory}/MANIFEST.json", _manifest(rows, now), now)
-    return _report(rows, target)
+    return _report(rows, skipped, target)
 
 
 def _is_default(parameter: str) -> bool:
@@ -138,7 +141,7 @@ def _collect_all(parts: list[Part]) -> Iterator[PartResult]:
     api_error = ""
     for part in parts:
         if api_error and part.name.startswith("api/"):
-            yield PartResult(part.name, "failed", f"not asked for: {api_error}")
+            yield PartResult(part.name, "failed", f"not asked for: {api_error}", is_skipped=True)
             continue
         result = collect(part)
         if part.name == API_GATE and result.state != "ok":
@@ -166,10 +169,10 @@ def _manifest(rows: list[dict[str, Any]], now: datetime) -> bytes:
     return (json.dumps(plain, indent=2) + "\n").encode()
 
 
-def _report(rows: list[dict[str, Any]], target: Path) -> int:
+def _report(rows: list[dict[str, Any]], skipped: set[str], target: Path) -> int:
     """Print a summary to stderr and the path to stdout; return the exit code."""
     failed = [row for row in rows if row["state"] == "failed"]
-    err(f"{row['name']}: {row['reason']}" for row in failed if not row["reason"].startswith("not asked for"))
+    err(f"{row['name']}: {row['reason']}" for row in failed if row["name"] not in skipped)
     err(f"cut: {row['name']}" for row in rows if row["truncated"])
     absent = sum(row["state"] == "absent" for row in rows)
     err(f"{len(rows) - len(failed) - absent} of {len(rows)} parts; {len(failed)} failed, {absent} are not on this host")

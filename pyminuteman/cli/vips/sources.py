@@ -9,7 +9,6 @@ from typing import Final
 import trio
 
 from pyminuteman._util.nurseries import bare_errors
-from pyminuteman._util.strings import UNRESOLVED
 from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.base import BackendName, Source, SourceError, SourceProblem, SourceState
@@ -151,7 +150,7 @@ class SourceSet:
         """Print new failures, recoveries and skipped entries to standard error."""
         for at, (source, state) in enumerate(zip(self.sources, self.states, strict=True)):
             reason, problems = source.status.reason, () if state is None else state.problems
-            is_problem = any(reason.startswith(f"{problem.where}: ") for problem in problems)  # reported below
+            is_problem = source.status.problem is not None and state is not None  # reported below, or with the next state
             if reason and reason != self._reasons[at] and not is_problem:
                 err(f"{source.name}: {reason}{'' if state is None else '; keeping its last good state'}")
             elif self._reasons[at] and not reason and source.status.last_good_at is not None:
@@ -159,7 +158,7 @@ class SourceSet:
             self._reasons[at] = reason
             for problem in problems:
                 if problem not in self._problems[at]:
-                    outcome = "" if problem.reason.startswith(UNRESOLVED) else "left out: "
+                    outcome = "" if problem.kind == "unresolved" else "left out: "
                     err(f"{source.name}: {outcome}{problem}")
             self._problems[at] = problems
         if self.saved.problem and not self._not_saved:
@@ -200,4 +199,4 @@ async def first_states(source_set: SourceSet, seconds: float, if_slow: Callable[
     if not source_set.is_complete:
         raise source_set.timeout_error(seconds)
     pending = {one.name for one in source_set.pending_names()}
-    err([f"{UNRESOLVED} {name} has not resolved within {seconds:g} s" for name in sorted(pending)])
+    err([f"the host name {name} has not resolved within {seconds:g} s" for name in sorted(pending)])

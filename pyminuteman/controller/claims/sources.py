@@ -187,7 +187,7 @@ class SourceRunner:
 
     def _emit(self, kind: str, text: str) -> None:
         problems = self.last.problems if self.is_file and self.last is not None else ()
-        is_logged = any(self.source.status.reason.startswith(str(problem)) for problem in problems)
+        is_logged = self.source.status.problem in problems
         emit = self._events.emit_unlogged if is_logged else self._events.emit
         emit(kind, f"{self.name}: {text}", {"source": self.name})
 

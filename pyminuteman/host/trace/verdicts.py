@@ -50,6 +50,9 @@ class Verdict(NamedTuple):
     what: str
     fix: str = ""
     owner: str = ""
+    has_bypassed_ipvs: bool = False
+    """Whether it was answered although IPVS, which has its service, did not balance it."""
+    fix_needs_daemon: bool = False
 
 
 def judge(attempt: Attempt, rows: Mapping[Endpoint, Destination] | None, *, backend_answers: bool) -> Verdict:
@@ -63,7 +66,7 @@ def judge(attempt: Attempt, rows: Mapping[Endpoint, Destination] | None, *, back
     if attempt.balancer is not None and rows is None:
         answered = "" if attempt.error else ", and something else answered"
         what = f"IPVS has no service {attempt.protocol}://{attempt.target}{answered}"
-        return Verdict(Step.IPVS, what, "minuteman vips list  # shows which VIPs exist")
+        return Verdict(Step.IPVS, what, "minuteman vips list  # shows which VIPs exist", fix_needs_daemon=True)
     verdict = _Judge(attempt, rows or {}, backend_answers=backend_answers).verdict()
     if attempt.rescuer:
         return verdict._replace(what=f"{verdict.what}; the second chance then took it to {attempt.rescuer}")
@@ -140,7 +143,7 @@ class _Judge:
             return Verdict(None, "it was answered")
         if attempt.backend is None:
             what = "it was answered, but IPVS did not balance it: a published port or another NAT rule took it first"
-            return Verdict(Step.IPVS, what, "minuteman doctor --fix")
+            return Verdict(Step.IPVS, what, "minuteman doctor --fix", has_bypassed_ipvs=True)
         sent, replies = attempt.requests(station, leaving=True), attempt.replies(station, leaving=False)
         if sent and replies and (link := station.link(sent[0].device)):
             size = min(sent[0].mss, replies[0].mss) + _HEADER_BYTES[station.version]
@@ -171,7 +174,7 @@ class _Judge:
             return verdict
         if not any(row.weight for row in self.rows.values()):
             what = "every backend has weight 0 in IPVS" if self.rows else "IPVS has no backend for this VIP"
-            return Verdict(Step.IPVS, what, "minuteman backends --out  # shows why")
+            return Verdict(Step.IPVS, what, "minuteman backends --out  # shows why", fix_needs_daemon=True)
         if verdict := self._wrong_device(station) or self._dropped(station, packets):
             return verdict
         what = "IPVS chose no backend: a NAT rule took the packet first, or the backends have reached their connection limits"

@@ -191,7 +191,7 @@ def from_spec(spec: SourceSpec) -> Source:
 
 def _with_advice(error: MinutemanError, socket: Path | None) -> str:
     """The error's text, followed by the remedy if this process may not open the engine's socket."""
-    is_denied = isinstance(error, HttpError) and error.status is None and f"[Errno {errno.EACCES}]" in str(error)
+    is_denied = isinstance(error, HttpError) and error.errno == errno.EACCES
     if socket is None or not is_denied:
         return str(error)
     # A link to Podman's socket can be read even though its target is out of reach.
