@@ -62,6 +62,7 @@ def test_a_refusal_passes_when_all_refuse_and_the_first_to_return_is_found() -> 
     assert kernel.refuses(2) == ("passes", 0.0)
     kernel.run(100)
     del kernel.answers[key(3)]
+    kernel.run(0.5)  # the rules report no refusal of a dead VIP, so only a regular probe can find it
     assert kernel.refuses(1)[0] == "dropped"
     assert kernel.weights() == {1: 0, 2: 0, 3: 1, 4: 0}
 
@@ -117,6 +118,21 @@ def test_dead_vips_do_not_crowd_out_retries_and_use_a_returned_server_within_a_s
     before = len(kernel.times(stopped.key))
     kernel.run(5)
     assert len(kernel.times(stopped.key)) <= before + 1, "nobody waits for the others now"
+
+
+@pytest.mark.parametrize("seconds", [30.0, 30.7, 31.4])
+def test_a_server_that_returns_with_its_dead_host_is_used_within_a_second(seconds: float) -> None:
+    kernel, (vip,) = full_outage(3)
+    returned = vip.backends[0]
+    kernel.answers |= {returned.key: SILENT, returned.address: SILENT}
+    kernel.states.hosts.waited_for = frozenset({returned.key})
+    kernel.run(seconds)
+    assert kernel.states.hosts.dead_without_daemon == {returned.key}
+    kernel.chances.review_dead_services()
+    assert kernel.refuses((vip.backends[1].address, 80))[0] == "passes"
+    del kernel.answers[returned.key], kernel.answers[returned.address]
+    kernel.run(0.8)
+    assert [one for one in vip.backends if kernel.table.takes_connections(vip.key, one.key)] == [returned]
 
 
 def test_a_doubt_leaves_a_vip_in_the_rules() -> None:

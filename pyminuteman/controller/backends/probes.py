@@ -283,6 +283,8 @@ class Probes:
             is_news = self._record_backend(probes, probe, result, now, is_late=is_late)
             probes.reason = reason if probes.result is result else probes.reason
             pause = min(self._pause_seconds(probes, now), self._awaited.get(probe.subject, inf))
+            if result is Result.PASSED:
+                self._ask_dead_host(probe.endpoint.address, now)
         if result is not Result.SILENT:
             probes.answered_at = now
         if result is Result.PASSED and not probe.path:
@@ -290,6 +292,12 @@ class Probes:
         probes.jitter = self.rng.random()
         self._schedule(probe.subject, probes, now + pause * (0.9 + 0.1 * probes.jitter))
         return is_news
+
+    def _ask_dead_host(self, address: str, now: float) -> None:
+        """A backend that has answered stays out while its host counts as dead, whose next probe may be seconds away."""
+        host = self.hosts.get(address)
+        if host is not None and host.is_dead:
+            self._schedule(address, host, now)
 
     def _find(self, subject: BackendKey | str) -> BackendProbes | HostProbes | None:
         return self.hosts.get(subject) if isinstance(subject, str) else self.backends.get(subject)
