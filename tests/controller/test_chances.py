@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from math import inf
 
 import pytest
@@ -133,6 +134,17 @@ def test_a_server_that_returns_with_its_dead_host_is_used_within_a_second(second
     del kernel.answers[returned.key], kernel.answers[returned.address]
     kernel.run(0.8)
     assert [one for one in vip.backends if kernel.table.takes_connections(vip.key, one.key)] == [returned]
+
+
+def test_a_vip_that_fails_closed_finds_a_returned_server_without_a_reported_refusal() -> None:
+    vip = web(2)
+    kernel = Kernel(replace(vip, settings=replace(vip.settings, when_all_fail="refuse")))
+    kernel.fails(REFUSED, 1, 2)
+    kernel.run(30)
+    assert not any(kernel.weights().values())
+    del kernel.answers[key(2)]
+    kernel.run(0.6)
+    assert kernel.out() == {1: "ejected"}
 
 
 def test_a_doubt_leaves_a_vip_in_the_rules() -> None:

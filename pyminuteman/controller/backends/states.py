@@ -84,7 +84,7 @@ class BackendStates:
         self._good_siblings: dict[tuple[VIPKey, bool], bool] = {}
         """By VIP and address family, within one decision. Each failing backend would search its VIP again."""
         self._awaited: set[tuple[VIPKey, bool]] = set()
-        """The dead services that have refused a client, by VIP and whether they have IPv6."""
+        """The dead services whose clients wait, by VIP and whether they have IPv6."""
         self._decisions = 0
         self._out: frozenset[BackendKey] = frozenset()
         self._out_as_of = 0, 0
@@ -134,7 +134,10 @@ class BackendStates:
             spared=self.cuts.spared,
             departed=self.hosts.departed,
         )
-        self.await_returns((), now)
+        # IPVS itself refuses the clients of a VIP that fails closed, so no report shows that they wait.
+        self.await_returns(
+            {(vip, ":" in key.address) for vip, key in self.ejected if self.table.vips[vip].settings.refuses}, now
+        )
         self._decisions += 1
         return self._last
 
