@@ -60,7 +60,7 @@ _hosts: Final[trio.lowlevel.RunVar[dict[str, _Host]]] = trio.lowlevel.RunVar("re
 def note_refusal(address: str, port: int) -> None:
     """Note an ICMP error about a datagram that was sent there."""
     now, hosts = trio.current_time(), _hosts.get({})
-    host = hosts[address] = hosts.pop(address, None) or _Host()
+    host = hosts[address] = hosts.pop(address, _Host())
     host.error_times.append(now)
     host.expire(now)
     last = host.refusals.pop(port, _Refusal(now))

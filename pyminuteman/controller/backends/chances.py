@@ -147,7 +147,7 @@ class Chances:
 
     def review_dead_services(self) -> None:
         """Let the rules report the services again that have a backend now. Call it after a decision."""
-        self.dead_services = frozenset(service for service in self.dead_services if self._states.is_dead(*service))
+        self.dead_services &= self._states.awaited
 
     def settle(self, now: float) -> list[Decision]:
         """Decide on the held refusals, as far as that is possible."""

@@ -83,7 +83,7 @@ class BackendStates:
         """The backends whose default check fails in a way that overload can explain too."""
         self._good_siblings: dict[tuple[VIPKey, bool], bool] = {}
         """By VIP and address family, within one decision. Each failing backend would search its VIP again."""
-        self._awaited: set[tuple[VIPKey, bool]] = set()
+        self.awaited: set[tuple[VIPKey, bool]] = set()
         """The dead services whose clients wait, by VIP and whether they have IPv6."""
         self._decisions = 0
         self._out: frozenset[BackendKey] = frozenset()
@@ -391,9 +391,9 @@ class BackendStates:
 
     def await_returns(self, services: Iterable[tuple[VIPKey, bool]], now: float) -> None:
         """Probe the backends of these services often for as long as they are dead, beside those of earlier calls."""
-        self._awaited = {service for service in self._awaited.union(services) if self.is_dead(*service)}
+        self.awaited = {service for service in self.awaited.union(services) if self.is_dead(*service)}
         awaited = []
-        for key, is_ipv6 in sorted(self._awaited, key=lambda service: (service[0].sort_key, service[1])):
+        for key, is_ipv6 in sorted(self.awaited, key=lambda service: (service[0].sort_key, service[1])):
             vip = self.table.vips[key]
             backends = self.usable(vip, WILDCARDS[is_ipv6])
             for backend in backends:
