@@ -434,7 +434,7 @@ class NodeRunner:
 
     async def _refresh(self, since: float | None) -> None:
         controller, before = self.controller, self._builder.state
-        needs_times = controller.states.cuts.hearing.again_at < inf  # a cut waits for a check to fail once more
+        needs_times = controller.states.cuts.hearing.again_at is not None  # a cut waits for a check to fail once more
         drained = controller.drained_addresses()
         results = self.monitor.as_last_heard(with_times_of_failures=needs_times)
         state = await in_slices(controller.look(self._sources.snapshots(), results, trio.current_time()))

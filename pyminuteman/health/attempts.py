@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 import trio
 
-from pyminuteman.health.checks import Check, CheckFailed, _CommandFailed  # private, because that module is public
-from pyminuteman.health.results import NOT_MADE, Result
+from pyminuteman.health.checks import Check, CheckFailed, _CommandFailed, _Unreachable  # private, because that module is public
+from pyminuteman.health.results import NOT_MADE, Obstacle, Result
 from pyminuteman.health.this_host import full_table, note_error
 
 _STALL_FRACTION: Final = 0.5
@@ -24,6 +24,7 @@ class Attempt(NamedTuple):
     result: Result | None
     reason: str = ""
     took_seconds: float = 0.0
+    obstacle: Obstacle | None = None
 
 
 async def attempt(check: Check, timeout_seconds: float) -> Attempt:
@@ -44,17 +45,21 @@ def failed(error: Exception, took_seconds: float) -> Attempt:
     """The outcome of a check that ended with an error. Only :class:`CheckFailed` is the backend's fault."""
     if isinstance(error, _CommandFailed):
         return _unless_table_was_full(Attempt(error.result, str(error), took_seconds))
+    if isinstance(error, _Unreachable):
+        return Attempt(error.result, str(error), took_seconds, Obstacle.UNREACHABLE)
     if isinstance(error, CheckFailed):
         return Attempt(error.result, str(error), took_seconds)
     if isinstance(error, OSError):
         note_error(error, took_seconds)
-    return Attempt(None, f"{NOT_MADE}: {type(error).__name__}: {error}", took_seconds)
+    return Attempt(None, f"{NOT_MADE}: {type(error).__name__}: {error}", took_seconds, Obstacle.HOST_FAULT)
 
 
 def timed_out(timeout_seconds: float, took_seconds: float) -> Attempt:
     """The outcome of a check that had no answer by its deadline."""
     if took_seconds > timeout_seconds * (1 + _STALL_FRACTION):
-        return Attempt(None, f"this process did not run for {took_seconds - timeout_seconds:.1f} s", took_seconds)
+        return Attempt(
+            None, f"this process did not run for {took_seconds - timeout_seconds:.1f} s", took_seconds, Obstacle.STALL
+        )
     return _unless_table_was_full(Attempt(Result.SILENT, f"no answer within {timeout_seconds:g} s", took_seconds))
 
 
@@ -62,4 +67,4 @@ def _unless_table_was_full(failure: Attempt) -> Attempt:
     fault = full_table(failure.took_seconds)
     if fault is None:
         return failure
-    return Attempt(None, f"{NOT_MADE}: {fault.what}", failure.took_seconds)
+    return Attempt(None, f"{NOT_MADE}: {fault.what}", failure.took_seconds, Obstacle.HOST_FAULT)

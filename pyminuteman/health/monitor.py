@@ -208,8 +208,18 @@ class Monitor(Generic[K]):
     def _note_repeats(self, only: TargetState[K] | None = None) -> None:
         for watched, at, took_seconds in self._connections.repeats(only):
             old = watched.health
+            passed_at = old.passed_at if old.reason else at
             watched.health = self._known[watched.key] = Health(
-                old.healthy, old.confirmed, old.since, old.reason, at, took_seconds, old.failure, old.has_passed
+                old.healthy,
+                old.confirmed,
+                old.since,
+                old.reason,
+                at,
+                took_seconds,
+                old.failure,
+                old.has_passed,
+                old.obstacle,
+                passed_at,
             )
             if old.reason:
                 self._heard[watched.key] = watched.health

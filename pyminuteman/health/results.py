@@ -19,3 +19,19 @@ class Result(StrEnum):
     """The connection ended with a reset or an ICMP error before it was established."""
     SILENT = "silent"
     """Nothing came in time."""
+
+
+class Obstacle(StrEnum):
+    """What kept a check from the backend."""
+
+    UNREACHABLE = "unreachable"
+    """The refusal is the network's, as for a missing route or neighbour."""
+    HOST_FAULT = "host_fault"
+    """This host could not make the check."""
+    STALL = "stall"
+    """This process did not run in time."""
+
+
+def is_answer(failure: Result | None, obstacle: Obstacle | None) -> bool:
+    """Whether a failure has come from the backend's host."""
+    return obstacle is None and failure in {Result.FAILED, Result.REFUSED}

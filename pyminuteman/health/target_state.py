@@ -13,7 +13,7 @@ from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.checks import Check
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis
 from pyminuteman.health.owners import owner_of
-from pyminuteman.health.results import Result
+from pyminuteman.health.results import Obstacle, Result
 from pyminuteman.health.turns import Need
 
 K = TypeVar("K", bound=Hashable)
@@ -45,6 +45,10 @@ class Health:
     """How the last check that failed did so; None if none has."""
     has_passed: bool = False
     """Whether any check has passed."""
+    obstacle: Obstacle | None = None
+    """What kept the last check from the backend; None if nothing is known to have."""
+    passed_at: float | None = None
+    """About when the last check that passed ended; None if none has."""
 
     @property
     def verdict(self) -> Verdict:
@@ -76,7 +80,19 @@ class TargetState(Generic[K]):
         changed, passed = state.healthy != before.healthy, last.result is Result.PASSED
         since = now if changed else before.since
         failure = before.failure if passed else last.result or before.failure
+        passed_at = now if passed else before.passed_at
+        if passed_at is not None and not before.reason:  # the passes that C repeats are not reported
+            passed_at = max(passed_at, now - last.took_seconds - self.target.policy.interval_seconds)
         self.health = Health(
-            state.healthy, state.confirmed, since, last.reason, now, last.took_seconds, failure, passed or before.has_passed
+            state.healthy,
+            state.confirmed,
+            since,
+            last.reason,
+            now,
+            last.took_seconds,
+            failure,
+            passed or before.has_passed,
+            last.obstacle,
+            passed_at,
         )
         return changed or state.confirmed != before.confirmed

@@ -172,7 +172,9 @@ async def make_loop(request: Request, host: Host, cluster: Cluster, setup: HostS
     builder = make.builder(config, own_addresses())
     builder.table.masquerading = masquerading_of(() if setup is None else setup.steps())
     fake_checks = optional_parts.fake_checks(host.double, settings_name_a_check=request.names_a_check)
-    prober = Prober(builder.table, make_check=check_of if fake_checks is None else fake_checks.probe)
+    prober = Prober(
+        builder.table, make_check=check_of if fake_checks is None else fake_checks.probe, asks_gateways=fake_checks is None
+    )
     synced = names.publish if names else None  # names follow the kernel's table, so that they lead to VIPs that exist
     reconciler = kernel_parts.reconciler(
         config, emit=events.emit, host=setup, synced=synced, prober=prober, kernel=host.shared_double

@@ -27,7 +27,7 @@ from pyminuteman.controller.members.names import Names
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.controller.status.snapshot import EntryFault, Faults, Moment, Observation, StoreSummary, rfc3339
 from pyminuteman.health.monitor import Health
-from pyminuteman.health.results import NOT_MADE
+from pyminuteman.health.results import Obstacle
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Rates, ServiceFlags, ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
@@ -140,7 +140,7 @@ def test_everything_that_does_not_work_is_in_the_one_list() -> None:
         ({"unmanaged": ("tcp 10.200.0.1:80",)}, "unmanaged", "ipvs.managed"),
         ({"store_metrics": {"store_internal_faults_total": 2}}, "internal", "2 messages caused an internal error"),
         (
-            {"health": {BackendKey("10.0.0.1", 1): Health(True, False, 0.0, f"{NOT_MADE}: no descriptor")}},
+            {"health": {BackendKey("10.0.0.1", 1): Health(True, False, 0.0, "no descriptor", obstacle=Obstacle.HOST_FAULT)}},
             "check",
             "no descriptor",
         ),

@@ -7,9 +7,11 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman.controller.backends.hosts import HostNews
+from pyminuteman.controller.backends.records import Gateway
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.steering import ClusterNews
 from pyminuteman.health.monitor import Health
+from pyminuteman.health.results import Obstacle
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
@@ -81,7 +83,7 @@ def test_the_survivor_of_two_hosts_switches_to_its_backup_and_moves_udp_flows_bu
 def test_a_backend_on_this_host_is_no_witness(sources: tuple[str, str]) -> None:
     host = cut_off(is_member=False)
     del host.answers["10.0.0.2"]
-    host.states.cuts.hearing.source_for = {"10.0.0.1": sources[0], "10.0.0.2": sources[1]}.get
+    host.states.cuts.witnesses.source_for = {"10.0.0.1": sources[0], "10.0.0.2": sources[1]}.get
     keeps(host, 30)
 
 
@@ -90,7 +92,7 @@ def test_only_a_few_witnesses_are_probed_and_none_while_a_member_is_heard() -> N
     host.answers["10.0.0.1"] = SILENT
     host.hears(Gossip.UNHEARD, 1)
     host.run(2)
-    assert len(host.states.cuts.hearing.witnesses) == 8
+    assert len(host.states.cuts.witnesses.probed) == 8
     host.hears(Gossip.ALIVE, 2)
     assert list(host.states.probes.hosts) == ["10.0.0.1"]
 
@@ -121,7 +123,8 @@ def test_a_check_that_fails_without_the_link_cuts_nothing_here_or_on_other_nodes
     host = database(check)
     host.answers = dict(NOBODY)
     for _ in range(10):
-        host.checked({1: failure(host, result, reason)})
+        obstacle = Obstacle.UNREACHABLE if result is REFUSED else None
+        host.checked({1: replace(failure(host, result, reason), obstacle=obstacle)})
         keeps(host, 2)
     host.answers.clear()
     keeps(host, 60)  # its interval may be long
@@ -129,7 +132,7 @@ def test_a_check_that_fails_without_the_link_cuts_nothing_here_or_on_other_nodes
     assert (host.weights(), shared(host)) == ({1: 0}, [])
 
 
-@pytest.mark.parametrize(("result", "reason"), [(FAILED, "answered 503"), (REFUSED, "10.0.0.1:80: Connection refused")])
+@pytest.mark.parametrize(("result", "reason"), [(FAILED, "answered 503"), (REFUSED, "in any words")])
 def test_an_answer_cuts_at_once(result, reason: str) -> None:
     host = database()
     host.checked({1: failure(host, result, reason)})
@@ -163,3 +166,66 @@ def test_under_dh_a_dead_host_is_spared_although_its_backend_was_never_probed() 
     host.decide()
     keeps(host, 20)
     assert host.out() == {1: "down"}
+
+
+def one_of_two(gateway: Gateway | None, *, source: str = HERE, is_member: bool = True) -> Host:
+    host = cut_off(is_member=is_member)
+    host.states.cuts.witnesses.gateway_for = lambda _address: gateway
+    host.states.cuts.witnesses.source_for = lambda _address: source
+    return host
+
+
+ROUTER = Gateway("fe80::1", 2, is_on_the_way=False)
+ON_THE_WAY = ROUTER._replace(is_on_the_way=True)
+
+
+@pytest.mark.parametrize(("gateway", "is_member"), [(ROUTER, True), (ROUTER, False), (ON_THE_WAY, True)])
+def test_the_gateway_tells_a_dead_host_from_a_dead_link(gateway: Gateway, is_member: bool) -> None:
+    survivor = one_of_two(gateway, is_member=is_member)
+    keeps(survivor, 10)
+    survivor.run(4)
+    assert survivor.states.cuts.dead == {key(1)}
+    assert gateway.name not in survivor.states.probes.hosts, "the gateway is left in peace"
+
+    alone = one_of_two(gateway, is_member=is_member)
+    keeps(alone, 3)
+    alone.answers[gateway.address] = SILENT
+    keeps(alone, 30)
+    del alone.answers[gateway.address]
+    keeps(alone, 10)
+    alone.run(6)
+    assert alone.states.cuts.dead == {key(1)}
+
+
+def test_a_gateway_does_not_speak_for_its_uplink_or_for_a_network_that_has_lost_its_route() -> None:
+    keeps(one_of_two(ON_THE_WAY, is_member=False), 30)
+    keeps(one_of_two(ON_THE_WAY, source="192.0.2.1"), 30)
+
+
+def test_a_gateway_is_found_when_its_route_returns() -> None:
+    host = one_of_two(None)
+    keeps(host, 60)
+    host.states.cuts.witnesses.gateway_for = lambda _address: ROUTER
+    host.run(25)
+    assert host.states.cuts.dead == {key(1)}
+
+
+@pytest.mark.parametrize(
+    ("in_kernel", "local", "passed_at", "is_cut"),
+    [
+        pytest.param({1: 1}, replace(PASSES, since=95, failure=FAILED), 90, True, id="promoted"),
+        pytest.param({1: 1}, replace(PASSES, since=80, failure=FAILED), 90, False, id="both were in use"),
+        pytest.param({1: 1}, replace(PASSES, since=95, failure=FAILED, healthy=False), 90, False, id="not promoted"),
+        pytest.param({1: 1}, replace(PASSES, since=95), None, True, id="promoted while no daemon ran"),
+        pytest.param({1: 1, 100: 1}, replace(PASSES, since=95), None, False, id="both were in use before a restart"),
+    ],
+)
+def test_without_any_witness_only_a_failover_cuts(
+    in_kernel: dict, local: Health, passed_at: float | None, is_cut: bool
+) -> None:
+    host = Watcher(VIP(WEB, (backend(1), LOCAL), VIPSettings(check=HTTP, **DATABASE)), kernel=in_kernel)
+    host.answers = dict(NOBODY)
+    host.checked({100: local})
+    host.checked({1: replace(failure(host), passed_at=passed_at)})
+    host.run(15)
+    assert (1 not in host.weights()) is is_cut

@@ -102,6 +102,46 @@ def test_the_clients_of_a_dead_host_are_reset(tmp_path: Path, stack: contextlib.
     expect_answers(second)
 
 
+@pytest.mark.parametrize(("version", "is_static"), [(4, False), (6, False), (4, True)])
+def test_one_of_two_hosts_cuts_nothing_without_its_link_and_resets_when_the_other_dies(
+    tmp_path: Path, stack: contextlib.ExitStack, version: int, is_static: bool
+) -> None:
+    site = Site(tmp_path, stack, {})
+    host, spaces = site.host, site.cluster.namespaces
+    gateway = host.address(SECOND, 4) if version == 4 else "fe80::99"
+    if version == 6:
+        host.run(SECOND, "ip", "address", "add", f"{gateway}/64", "dev", "eth0", "nodad")
+    host.run(HOST, "ip", "route", "add", "default", "via", gateway, "dev", "eth0")
+    if not is_static:
+        host.run(HOST, "ip", "neighbour", "flush", "to", gateway, "nud", "permanent")
+        stack.enter_context(host.firewall(SECOND, version, "INPUT -j DROP" if version == 4 else "INPUT -p tcp -j DROP"))
+    site.describe(FIRST)
+    site.cluster.start([HOST, FIRST])
+    until(lambda: all(host.who(one, PORT, (node,)) == [f"n{FIRST}"] for node, one in site.places), "all are served", 120)
+    site.cluster.wait_until(lambda: f"n{FIRST}" in str(site.cluster.ask(HOST, "/v1/backends")), "the nodes have met")
+    clients = []
+    for node, one in site.places:
+        clients.append(stack.enter_context(host.socket(node, one)))
+        clients[-1].settimeout(2 * PATIENCE_SECONDS)
+        clients[-1].connect((VIPS[one], PORT))
+    expect_answers(clients)
+
+    if not is_static:  # an entry that looks fresh must not pass for an answer
+        mac = host.run(SECOND, "ip", "-brief", "link", "show", "eth0").split()[2]
+        host.run(HOST, "ip", "neighbour", "replace", gateway, "dev", "eth0", "lladdr", mac, "nud", "reachable")
+    port = ["bridge", "-n", spaces.hub, "link", "set", "dev", f"n{HOST}", "state"]
+    host.run(HOST, *port, "0")  # the carrier stays, and so does that entry
+    time.sleep(DEAD_SECONDS + 8)
+    host.run(HOST, *port, "3")
+    expect_answers(clients)
+
+    site.cluster.panic([FIRST])
+    expect_resets(clients)
+    with site.cluster.table(HOST) as table:
+        until(lambda: not any(one.destinations for one in table.statistics().values()), "the table forgets them")
+    assert ("PERMANENT" in host.run(HOST, "ip", "neighbour", "show", "to", gateway)) is is_static
+
+
 def test_a_host_without_a_daemon_loses_its_clients_when_it_dies_and_not_before(
     tmp_path: Path, stack: contextlib.ExitStack
 ) -> None:

@@ -11,7 +11,7 @@ from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
 from pyminuteman.api.vip_state import is_failure, vip_state
 from pyminuteman.controller.status.snapshot import Observation
-from pyminuteman.health.results import NOT_MADE
+from pyminuteman.health.results import Obstacle
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIPKey
@@ -114,7 +114,7 @@ def of_backends(observation: Observation) -> Found:
         yield "backends", text
     yield from rest("backends", len(troubled), "VIPs lack backends; see 'minuteman backends --out'")
     checks = [*observation.health.items(), *((key, found.own) for (_, key), found in observation.verdicts.items() if found.own)]
-    if unchecked := [(key, health.reason) for key, health in checks if health.reason.startswith(NOT_MADE)]:
+    if unchecked := [(key, health.reason) for key, health in checks if health.obstacle is Obstacle.HOST_FAULT]:
         yield "check", f"{counted(len(unchecked), 'backend')} cannot be checked, such as {unchecked[0][0]}: {unchecked[0][1]}"
     yield from _late_checks(observation)
 

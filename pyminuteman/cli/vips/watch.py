@@ -39,7 +39,7 @@ from pyminuteman.controller.second_chance import SecondChance
 from pyminuteman.errors import MinutemanError
 from pyminuteman.health.monitor import Monitor, open_monitor
 from pyminuteman.health.options import SourceHealthConfig
-from pyminuteman.health.results import NOT_MADE
+from pyminuteman.health.results import Obstacle
 from pyminuteman.host.filter.found import FoundRules
 from pyminuteman.ipvs import (
     ApplyError,
@@ -128,7 +128,7 @@ class WatchCommand:
             err(f"scope: {self.scope or 'the services that the sources name'}; waiting for {sources}")
             # This also fails early without permission.
             found = await trio.to_thread.run_sync(IPVSTable(scope=Scope.everything(), backend=backend).snapshot)
-            prober = Prober(self.desired)
+            prober = Prober(self.desired, asks_gateways=True)
             prober.states.shares_paths_of_clients = self._is_own_kernel(backend)
             prober.listeners.append(self.source_set.wake)
             reconciler = self._reconciler(backend, prober)
@@ -209,7 +209,7 @@ class WatchCommand:
         reasons: set[str] = set()
         while True:
             await trio.sleep(_VOID_POLL_SECONDS)
-            before, reasons = reasons, {one.reason for one in monitor.known().values() if one.reason.startswith(NOT_MADE)}
+            before, reasons = reasons, {one.reason for one in monitor.known().values() if one.obstacle is Obstacle.HOST_FAULT}
             err([f"warning: {reason}" for reason in sorted(reasons - before)])
 
     async def _follow(self, monitor: Monitor[CheckKey], reconciler: Reconciler, prober: Prober, found: KernelTable) -> None:

@@ -5,6 +5,9 @@
 1. A host is dead.
 2. A backend is out, and its VIP then removes it: see :func:`_is_removed`.
 3. A VIP's own check fails. Other nodes act on that result without a test of their own.
+
+With ``cut_connections``, a failover needs no witness: a backend on this host has begun to pass the check since the failed
+one last did.
 """
 
 from __future__ import annotations
@@ -12,17 +15,19 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable, Mapping
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.hearing import CERTAIN, NOT_YET, Failure, Hearing, Subject, is_answer
+from pyminuteman.controller.backends.hearing import Failure, Hearing, Subject
 from pyminuteman.controller.backends.hosts import HostStates
 from pyminuteman.controller.backends.knowledge import Knowledge
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.shared_results import Pair
+from pyminuteman.controller.backends.witnesses import Witnesses
 from pyminuteman.health.monitor import Health
+from pyminuteman.health.results import is_answer
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.desired import DesiredTable
-from pyminuteman.vips.model import VIP, BackendKey
+from pyminuteman.vips.model import VIP, BackendKey, VIPKey
 
 
 class Cuts:
@@ -34,22 +39,29 @@ class Cuts:
     """
 
     def __init__(self, table: DesiredTable, probes: Probes, hosts: HostStates) -> None:
-        self.hearing = Hearing(table, probes)
+        self.witnesses = Witnesses(table, probes)
+        self.hearing = Hearing(self.witnesses)
         self.dead: frozenset[BackendKey] = frozenset()
         self.spared: frozenset[Pair] = frozenset()
         self._table = table
         self._probes = probes
         self._hosts = hosts
+        self._newcomers: set[Pair] = set()
+        """The backends that this process has not found in use. One may have been promoted while no daemon ran."""
 
     def decide(self, known: Knowledge, troubles: Mapping[Pair, Trouble], unhealthy: Container[Pair], now: float) -> None:
         vips = self._table.vips
         removed = {pair for pair, trouble in troubles.items() if _is_removed(vips[pair[0]], trouble, pair in unhealthy)}
         shared = {pair for pair in known.own_checks.keys() & troubles.keys() if pair in unhealthy}
         failures = self._of_hosts(known)
+        self._note_newcomers(known)
+        promotions = {vip: self._promotions(vip, known) for vip in {pair[0] for pair in shared}}
         for pair in removed | shared:
-            failures[pair] = Failure(pair[1].address, self._tried_at(pair, known, troubles[pair]))
-        has_members = any(news.gossip is Gossip.ALIVE for news in known.hosts.values())
-        self.hearing.review(failures, troubles, now, has_members=has_members)
+            if pair in shared and _is_replaced(known.own_checks[pair], promotions[pair[0]]):
+                failures[pair] = Failure(pair[1].address, is_certain=True)
+            else:
+                failures[pair] = self._of_backend(pair, known, troubles[pair])
+        self.hearing.review(failures, known.hosts, troubles, now)
         self._spare(removed - self.hearing.believed)
 
     def _of_hosts(self, known: Knowledge) -> dict[Subject, Failure]:
@@ -58,31 +70,54 @@ class Cuts:
             if probes.verdict is not Verdict.BAD:
                 continue
             if address in known.hosts and known.hosts[address].gossip is Gossip.SHUT_DOWN:
-                failures[address] = Failure(address, CERTAIN)  # it has announced this silence
+                failures[address] = Failure(address, is_certain=True)  # it has announced this silence
             else:
-                failures[address] = Failure(address, probes.checked_at if probes.is_dead else NOT_YET)
+                failures[address] = Failure(address, probes.checked_at if probes.is_dead else None)
         return failures
 
-    def _tried_at(self, pair: Pair, known: Knowledge, trouble: Trouble) -> float:
-        backend = self._table.backend(*pair)
-        if not self._table.own_addresses.isdisjoint((backend.address, backend.agent)):
-            return CERTAIN
+    def _of_backend(self, pair: Pair, known: Knowledge, trouble: Trouble) -> Failure:
+        address = pair[1].address
+        if self._is_here(pair):
+            return Failure(address, is_certain=True)
         if not trouble.is_proof:
-            return NOT_YET
-        times = []
-        health = known.own_checks.get(pair) if pair in known.of_vips else known.checks.get(backend.key)
+            return Failure(address)
+        seen = []
+        health = known.own_checks.get(pair) if pair in known.of_vips else known.checks.get(pair[1])
         if health is not None and health.verdict is Verdict.BAD:
-            times.append(_of_check(health, is_command=known.runs_command(pair)))
+            seen.append(_of_check(address, health, is_command=known.runs_command(pair)))
         elif pair in known.of_vips and known.of_vips[pair].verdict is Verdict.BAD:
-            return CERTAIN  # it comes from the store, so a node has believed it
-        probes = self._probes.backends.get(backend.key)
+            return Failure(address, is_certain=True)  # it comes from the store, so a node has believed it
+        probes = self._probes.backends.get(pair[1])
         if probes is not None and probes.fails:
-            times.append(CERTAIN if is_answer(probes.result, probes.reason) else probes.checked_at)
-        if times:
-            return max(times)
+            seen.append(Failure(address, probes.checked_at, is_answer(probes.result, probes.obstacle)))
+        if seen:
+            times = [one.tried_at for one in seen if one.tried_at is not None]
+            return Failure(address, max(times, default=None), any(one.is_certain for one in seen))
         if trouble is Trouble.DOWN:
-            return NOT_YET  # its host is judged by itself
-        return CERTAIN  # another node reports it
+            return Failure(address)  # its host is judged by itself
+        return Failure(address, is_certain=True)  # another node reports it
+
+    def _is_here(self, pair: Pair) -> bool:
+        backend = self._table.backend(*pair)
+        return not self._table.own_addresses.isdisjoint((backend.address, backend.agent))
+
+    def _note_newcomers(self, known: Knowledge) -> None:
+        self._newcomers = {pair for pair in self._newcomers if pair in known.of_vips}
+        self._newcomers.update(pair for pair in known.unadmitted if self._table.vips[pair[0]].settings.cut_connections)
+
+    def _promotions(self, key: VIPKey, known: Knowledge) -> list[float]:
+        """When backends on this host began to pass a VIP's check. Any other may do so only because the link is back."""
+        vip = self._table.vips[key]
+        if not vip.settings.cut_connections:
+            return []
+        times = []
+        for pair in filter(self._is_here, ((key, backend.key) for backend in vip.backends)):
+            health = known.own_checks.get(pair)
+            if health is None or health.verdict is not Verdict.GOOD:
+                continue
+            if health.failure is not None or pair in self._newcomers:
+                times.append(health.since)
+        return times
 
     def _spare(self, unsure: Collection[Pair]) -> None:
         dead: set[BackendKey] = set()
@@ -113,9 +148,15 @@ def _is_removed(vip: VIP, trouble: Trouble, is_unhealthy: bool) -> bool:
     return False
 
 
-def _of_check(health: Health, *, is_command: bool) -> float:
+def _is_replaced(health: Health, promotions: Iterable[float]) -> bool:
+    if health.verdict is not Verdict.BAD:
+        return False
+    return any(health.passed_at is None or health.passed_at < at for at in promotions)
+
+
+def _of_check(address: str, health: Health, *, is_command: bool) -> Failure:
     if not health.reason:
-        return NOT_YET  # its last run has passed
-    if not is_command and is_answer(health.failure, health.reason):  # a command does not tell why it has failed
-        return CERTAIN
-    return (health.checked_at or health.since) - health.took_seconds
+        return Failure(address)  # its last run has passed
+    if not is_command and is_answer(health.failure, health.obstacle):  # a command does not tell why it has failed
+        return Failure(address, is_certain=True)
+    return Failure(address, (health.checked_at or health.since) - health.took_seconds)

@@ -11,8 +11,10 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman._system.local_addresses import address_towards
+from pyminuteman.controller.backends.gateway_check import GatewayCheck, gateway_towards
 from pyminuteman.controller.backends.laggards import Laggards
 from pyminuteman.controller.backends.probes import Probe, Probes
+from pyminuteman.controller.backends.records import HostProbes
 from pyminuteman.controller.backends.signs_of_life import SignOfLife
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.attempts import Attempt, timed_out
@@ -31,6 +33,8 @@ _LISTENING_MAX: Final = 256
 def check_of(probe: Probe) -> Check:
     """The check that makes a probe."""
     address, port = probe.endpoint.address, probe.endpoint.port
+    if isinstance(probe.of, HostProbes) and probe.of.gateway is not None:
+        return GatewayCheck(address, probe.of.gateway.device)
     if probe.asks_for_any_sign:
         return SignOfLife(address, port, probe.is_ack)
     if probe.path:
@@ -58,9 +62,13 @@ class Prober:
         sample_readers: Called to give ``laggards`` the samples that are waiting.
     """
 
-    def __init__(self, table: DesiredTable, *, make_check: Callable[[Probe], Check] = check_of) -> None:
+    def __init__(
+        self, table: DesiredTable, *, make_check: Callable[[Probe], Check] = check_of, asks_gateways: bool = False
+    ) -> None:
         self.states = BackendStates(table, Probes(Random()))  # noqa: S311 - jitter
-        self.states.cuts.hearing.source_for = address_towards
+        self.states.cuts.witnesses.source_for = address_towards
+        if asks_gateways:
+            self.states.cuts.witnesses.gateway_for = gateway_towards
         self.laggards = Laggards(self.states)
         self._reviewing = trio.CancelScope()
         self.listeners: list[Callable[[], object]] = []
@@ -143,11 +151,13 @@ class Prober:
 
     def _record(self, probe: Probe, last: Attempt) -> None:
         self._running -= 1
-        self._tell(is_news=self.states.probes.record(probe, last.result, last.reason, trio.current_time()))
+        self._tell(is_news=self.states.probes.record(probe, last.result, last.reason, trio.current_time(), last.obstacle))
 
     def _record_late(self, probe: Probe, last: Attempt) -> None:
         if last.result is not None and last.result is not Result.SILENT:
-            self._tell(is_news=self.states.probes.record_late(probe, last.result, last.reason, trio.current_time()))
+            self._tell(
+                is_news=self.states.probes.record_late(probe, last.result, last.reason, trio.current_time(), last.obstacle)
+            )
 
     def _tell(self, *, is_news: bool) -> None:
         for listener in self.listeners if is_news else ():

@@ -31,11 +31,12 @@ from pyminuteman.controller.backends.records import (
     DEAD_SECONDS,
     FLAP_SECONDS,
     BackendProbes,
+    Gateway,
     HostProbes,
     Scheduled,
 )
 from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.health.results import Result
+from pyminuteman.health.results import Obstacle, Result
 from pyminuteman.vips.model import BackendKey
 
 QUICK_SECONDS: Final = 0.2
@@ -200,6 +201,13 @@ class Probes:
         probes.has_daemon = has_daemon
         return probes
 
+    def gateway(self, gateway: Gateway, now: float) -> HostProbes:
+        """Keep probing a gateway, from now on if that is new."""
+        if gateway.name not in self.hosts:
+            self.hosts[gateway.name] = HostProbes(daemon=BackendKey(gateway.address, 0), gateway=gateway)
+            self._schedule(gateway.name, self.hosts[gateway.name], now)
+        return self.hosts[gateway.name]
+
     def keep_hosts(self, addresses: Collection[str]) -> None:
         """Stop probing all other hosts."""
         self.hosts = {address: probes for address, probes in self.hosts.items() if address in addresses}
@@ -233,7 +241,7 @@ class Probes:
         self.probes_total += len(taken)
         return taken
 
-    def record(self, probe: Probe, result: Result | None, reason: str, now: float) -> bool:
+    def record(self, probe: Probe, result: Result | None, reason: str, now: float, obstacle: Obstacle | None = None) -> bool:
         """Record a result, which is None if the probe was void. Return whether that may change a decision."""
         probe.of.is_running = False
         if result is Result.SILENT and probe.of.answered_at > probe.began_at:
@@ -241,15 +249,17 @@ class Probes:
         if result is None:
             self._schedule(probe.subject, probe.of, now + QUICK_SECONDS)
             return False
-        return self._record(probe, result, reason, now, is_late=False)
+        return self._record(probe, result, reason, now, obstacle, is_late=False)
 
-    def record_late(self, probe: Probe, result: Result, reason: str, now: float) -> bool:
+    def record_late(self, probe: Probe, result: Result, reason: str, now: float, obstacle: Obstacle | None = None) -> bool:
         """Record the answer to a probe that :meth:`record` has already had as silent or void."""
         if probe.of.answered_at > probe.began_at:
             return False  # a newer answer is known
-        return self._record(probe, result, reason, now, is_late=True)
+        return self._record(probe, result, reason, now, obstacle, is_late=True)
 
-    def _record(self, probe: Probe, result: Result, reason: str, now: float, *, is_late: bool) -> bool:
+    def _record(
+        self, probe: Probe, result: Result, reason: str, now: float, obstacle: Obstacle | None, *, is_late: bool
+    ) -> bool:
         probes = probe.of
         if self._find(probe.subject) is not probes:
             return False
@@ -260,7 +270,9 @@ class Probes:
             pause = _host_pause_seconds(probes)
         else:
             is_news = self._record_backend(probes, probe, result, now, is_late=is_late)
-            probes.reason = reason if probes.result is result else probes.reason
+            if probes.result is result:
+                probes.reason = reason
+                probes.obstacle = obstacle
             pause = self._pause_seconds(probes, now)
         if result is not Result.SILENT:
             probes.answered_at = now
@@ -331,6 +343,8 @@ class Probes:
 
 
 def _probe_of_host(probes: HostProbes, now: float, timeout_seconds: float) -> Probe:
+    if probes.gateway is not None:
+        return Probe(probes.gateway.name, probes, probes.daemon, now, timeout_seconds)
     address = probes.daemon.address
     if not probes.is_repeating or not probes.backends:
         return Probe(address, probes, probes.daemon, now, timeout_seconds)

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.health.results import Result
+from pyminuteman.health.results import Obstacle, Result
 from pyminuteman.vips.model import BackendKey
 
 DEAD_SECONDS: Final = 10.0
@@ -25,6 +25,19 @@ DEAD_PROBES: Final = 10
 _PROBATION_MAX_SECONDS: Final = 60.0
 _LONG_ROUNDS: Final = 3
 """So many silent rounds of a host's probes take three seconds, with the pauses between them."""
+
+
+class Gateway(NamedTuple):
+    """A router, the index of its device, and whether the silent host lies behind it."""
+
+    address: str
+    device: int
+    is_on_the_way: bool
+
+    @property
+    def name(self) -> str:
+        """What its probes are listed under. The same address may be probed as a host of backends too."""
+        return f"{self.address}%{self.device}"
 
 
 @dataclass(slots=True, eq=False)
@@ -68,6 +81,7 @@ class BackendProbes(Scheduled):
     endpoint: BackendKey
     result: Result | None = None
     reason: str = ""
+    obstacle: Obstacle | None = None
     streak: int = 0
     has_answered: bool = False
     must_prove: bool = False
@@ -127,6 +141,7 @@ class HostProbes(Scheduled):
         has_lasted: Whether it has been silent for ``DEAD_SECONDS``, or has answered for ``UNATTENDED_SECONDS``.
         has_daemon: Whether it is a member. Any other host is probed only to find out whether it shows any sign of life.
         unreachable_at: When the network has last reported that it cannot be reached.
+        gateway: Set if it is asked for its hardware address, and not at a port.
     """
 
     daemon: BackendKey
@@ -138,6 +153,7 @@ class HostProbes(Scheduled):
     turn: int = 0
     has_daemon: bool = True
     unreachable_at: float = -inf
+    gateway: Gateway | None = None
 
     @property
     def is_dead(self) -> bool:

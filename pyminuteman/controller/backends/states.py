@@ -119,8 +119,9 @@ class BackendStates:
                     excused.add((vip_key, key))
         self._count_ejections(troubles, unhealthy)
         self.cuts.decide(known, troubles, unhealthy, now)
-        self.probes.keep_hosts(self.hosts.probed.keys() | self.cuts.hearing.witnesses)
-        self.again_at = min(self.again_at, self.cuts.hearing.again_at)
+        self.probes.keep_hosts(self.hosts.probed.keys() | self.cuts.witnesses.probed)
+        if self.cuts.hearing.again_at is not None:
+            self.again_at = min(self.again_at, self.cuts.hearing.again_at)
         other_roles = roles.of_other_vips(known.of_vips, self.table) | set(filter(self._accepts_connections, self._replicas))
         self._last = replace(
             known.operator,

@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 
 from pyminuteman.controller.floating.holder import Holder
 from pyminuteman.controller.floating.standby import WAIT_SECONDS, Standby, tie_breaker_of
-from pyminuteman.controller.floating.witness import Witness
+from pyminuteman.controller.own_link import OwnLink
 from pyminuteman.host.floating.packets import Kind, Packet
 
 NEIGHBOURS_MAX: Final = 8
@@ -107,11 +107,11 @@ class Election:
     ) -> None:
         self.moves: list[Move] = []
         self.link_fault = ""
-        self.witness = Witness(gateway, now)
+        self.link = OwnLink(gateway, now)
         self._mac = mac
         self._rng = rng
-        self._holder = Holder(self.witness)
-        self._standby = Standby(sorted(set(addresses) - set(leased)), tie_breaker_of(mac), self.witness, rng, now)
+        self._holder = Holder(self.link)
+        self._standby = Standby(sorted(set(addresses) - set(leased)), tie_breaker_of(mac), self.link, rng, now)
         self._standby.wait_for(wait_seconds)
         self._farewells: list[tuple[float, str]] = []
         """When to tell patient standbys that this node has let an address go. One packet speaks for all that it had."""
@@ -184,10 +184,10 @@ class Election:
         if packet.rank is not None and packet.rank < _CUT_OFF:
             self._standby.note_working_node(now)
         self._standby.note_traffic(packet, now)
-        if packet.kind is Kind.ANSWER and packet.address == self.witness.address:
-            self.witness.note_answer(now)
+        if packet.kind is Kind.ANSWER and packet.address == self.link.gateway:
+            self.link.note_answer(now)
             return
-        self.witness.note_traffic(now)
+        self.link.note_traffic(now)
         if packet.address in self._holder.addresses:
             self._receive_as_holder(packet, now)
         elif packet.address in self._standby.sightings:
@@ -215,7 +215,7 @@ class Election:
     def _receive_as_standby(self, packet: Packet, now: float) -> None:
         address = packet.address
         if packet.kind is Kind.ANSWER:
-            self.witness.note_other_answer(now)
+            self.link.note_other_answer(now)
         if packet.kind is not Kind.QUESTION or packet.rank == _HOLDER:
             self._standby.note_holder(packet, now)
         if packet.rank == _NOT_SERVING:
@@ -277,7 +277,7 @@ class Election:
                 self._send(Packet(Kind.ANNOUNCEMENT, planned[2], self._mac), packets, now)
         if max(self._holder.ask_at, self._room_at(_QUESTIONS_MAX)) <= now:
             self._send(Packet(Kind.QUESTION, self._holder.next_question(now), self._mac, _HOLDER), packets, now)
-            if now - self.witness.asked_at > _WITNESS_SECONDS:
+            if now - self.link.asked_at > _WITNESS_SECONDS:
                 self._ask_witness(packets, now)
         return packets
 
@@ -309,12 +309,12 @@ class Election:
             self.moves.append(Move(address, is_taken=True, other=None if last.was_ours else last.mac))
 
     def _ask_witness(self, packets: list[Packet], now: float) -> None:
-        if self.witness.address is not None:
-            self.witness.note_question(now)
-            self._send(Packet(Kind.QUESTION, self.witness.address, self._mac), packets, now)
+        if self.link.gateway is not None:
+            self.link.note_question(now)
+            self._send(Packet(Kind.QUESTION, self.link.gateway, self._mac), packets, now)
 
     def _ask_neighbour(self, packets: list[Packet], now: float) -> None:
-        if self._wishes.neighbours and self.witness.is_needed and self._room_at(_PACKETS_MAX) <= now:
+        if self._wishes.neighbours and self.link.has_gateway and self._room_at(_PACKETS_MAX) <= now:
             self._send(Packet(Kind.QUESTION, self._rng.choice(self._wishes.neighbours), self._mac), packets, now)
 
     def _send(self, packet: Packet, packets: list[Packet], now: float) -> None:

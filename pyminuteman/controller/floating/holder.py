@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from pyminuteman.controller.floating.witness import Witness
+from pyminuteman.controller.own_link import OwnLink
 
 _ANNOUNCE_AFTER_SECONDS: Final = (0.0, 0.3, 1.0, 2.0)
 _REFRESH_SECONDS: Final = 10.0
@@ -50,11 +50,11 @@ class Holder:
         ask_at: When to send the next question.
     """
 
-    def __init__(self, witness: Witness) -> None:
+    def __init__(self, link: OwnLink) -> None:
         self.addresses: list[str] = []
         self.announcements: list[tuple[float, bool, str]] = []
         self.ask_at = inf
-        self._witness = witness
+        self._link = link
         self._announced_at: dict[str, float] = {}
         self._conflict: _Conflict | None = None
         self._winner: bytes | None = None
@@ -93,7 +93,7 @@ class Holder:
     def note_claim(self, address: str, now: float, *, has_announced: bool) -> None:
         """Another machine claims an address of ours. Find out whether it answers."""
         if self._conflict is None:
-            self._conflict = _Conflict(address, self._witness.was_cut_off(now))
+            self._conflict = _Conflict(address, self._link.was_cut_off(now))
             self.ask_at = now
         self._conflict.has_drawn_clients |= has_announced
 
@@ -119,7 +119,7 @@ class Holder:
             self.announcements = [planned for planned in self.announcements if not planned[1]]
         conflict.misses = 0
         conflict.has_drawn_clients = True
-        conflict.was_cut_off |= self._witness.was_cut_off(now)
+        conflict.was_cut_off |= self._link.was_cut_off(now)
         return now - conflict.answered_at >= _YIELD_AFTER_SECONDS[conflict.was_cut_off, has_lower_mac]
 
     def next_question(self, now: float) -> str:
@@ -133,7 +133,7 @@ class Holder:
         address = self.addresses.pop(0)
         self.addresses.append(address)  # they take turns
         self.ask_at = now + (_CONFLICT_ASK_SECONDS if now < self._winner_until else _ASK_SECONDS)
-        if now - self._announced_at[address] >= _REFRESH_SECONDS and not self._witness.is_deaf(now):
+        if now - self._announced_at[address] >= _REFRESH_SECONDS and not self._link.is_deaf(now):
             self._announced_at[address] = now
             self.announcements.append((now, True, address))
         return address

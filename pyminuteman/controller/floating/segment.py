@@ -61,7 +61,7 @@ class Segment:
             return
         wire, self.wire = self.wire, Wire(self.lan, self.addresses)
         wire.close()
-        self.election.witness.address = self.lan.gateway
+        self.election.link.gateway = self.lan.gateway
         if self.lan.mac != before.mac:
             self.election.change_mac(self.lan.mac, trio.current_time())
 
@@ -74,7 +74,7 @@ class Segment:
             fault = f"{device.name} has lost its own address in that subnet"
         self.election.note_link(fault, now)
         if self._received is not None and device.received != self._received:
-            self.election.witness.note_traffic(now)
+            self.election.link.note_traffic(now)
         self._received = device.received
 
     def follow_leases(self, leased: frozenset[str]) -> None:

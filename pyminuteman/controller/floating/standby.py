@@ -7,7 +7,7 @@
 3. A question without an answer is repeated quickly. Six in a row mean that the address is free. Questions are counted, and not
    time, so that a stall of this process blames nobody. A user who wants more patience gets slow questions before these, unless
    the holder has said that it has let go.
-4. Silence proves nothing unless this node's own link works: see :mod:`~pyminuteman.controller.floating.witness`. An answer from
+4. Silence proves nothing unless this node's own link works: see :mod:`~pyminuteman.controller.own_link`. An answer from
    anybody proves that. Other traffic counts only once no holder or working standby is heard, since this node may be unable to
    send.
 5. A first question waits for a pause after another node's, so that the holder's kernel has few to answer. It does not wait for
@@ -27,7 +27,7 @@ from random import Random
 from typing import Final
 from zlib import crc32
 
-from pyminuteman.controller.floating.witness import Witness
+from pyminuteman.controller.own_link import OwnLink
 from pyminuteman.host.floating.packets import Kind, Packet
 
 _QUESTIONS: Final = 6
@@ -108,14 +108,14 @@ class Standby:
         waits: How many slow questions come before the quick ones.
     """
 
-    def __init__(self, addresses: Iterable[str], tie_breaker: float, witness: Witness, rng: Random, now: float) -> None:
+    def __init__(self, addresses: Iterable[str], tie_breaker: float, link: OwnLink, rng: Random, now: float) -> None:
         # A holder makes itself known within a second, which saves the first look.
         self.sightings = {address: Sighting(look_from=now + 1.0, patience=rng.random()) for address in addresses}
         self.crowd = 1
         self.waits = 0
         self.tie_breaker = tie_breaker
         self.is_cut_off = False
-        self._witness = witness
+        self._link = link
         self._rng = rng
         self._watched_at = self._hinted_at = self._quiet_until = -inf
         self._keep_quiet(_LISTEN_SECONDS, now)
@@ -243,10 +243,10 @@ class Standby:
 
     def conclude(self, address: str, now: float) -> bool:
         """Note what it means that all questions are unanswered. Return whether the address is free."""
-        sighting, witness = self.sightings[address], self._witness
+        sighting, link = self.sightings[address], self._link
         if not sighting.has_link:
-            witness.note_doubt(now)
-        self.is_cut_off = witness.is_needed and not sighting.has_link
+            link.note_doubt(now)
+        self.is_cut_off = link.has_gateway and not sighting.has_link
         sighting.is_free = sighting.is_settled = not self.is_cut_off
         self._start_over(sighting)
         if self.is_cut_off:
@@ -263,7 +263,7 @@ class Standby:
 
     def note_cut_off_turn(self, address: str, now: float) -> bool:
         """This node is cut off, and asks the gateway again. Return whether it should ask for an address too."""
-        if not self._witness.is_needed:  # there is nobody to ask
+        if not self._link.has_gateway:  # there is nobody to ask
             self._rejoin(_LISTEN_SECONDS, now)
             return False
         self._quiet_until = now + self._cut_off_seconds()
@@ -298,7 +298,7 @@ class Standby:
 
     def _is_witness_due(self, now: float) -> bool:
         """Whether to ask the gateway now, to learn in time whether it works."""
-        return now - self._witness.asked_at > (1.0 if self._witness.is_awaited else _SELDOM_SECONDS)
+        return now - self._link.asked_at > (1.0 if self._link.awaits_gateway else _SELDOM_SECONDS)
 
     @property
     def was_holder(self) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from errno import ENODEV
@@ -10,21 +9,17 @@ from ipaddress import ip_address
 from struct import Struct
 from typing import Final
 
-from pyminuteman.addresses import format_address, parse_address
+from pyminuteman.addresses import parse_address
 from pyminuteman.host import netlink
 from pyminuteman.host.floating.leases import DeviceAddress
+from pyminuteman.host.interfaces.gateways import gateway_of
 from pyminuteman.host.interfaces.links import GET_LINK, IFF_UP, IFLA_IFNAME, LINK, kind_of
-from pyminuteman.host.interfaces.messages import GET_ROUTE
 
 # The numbers and layouts of include/uapi/linux/{rtnetlink,if_link,if,if_arp}.h.
-_ROUTE: Final = Struct("=BB10x")
-_INDEX, _COUNTER = Struct("=I"), Struct("=Q")
+_COUNTER: Final = Struct("=Q")
 _IFLA_ADDRESS, _IFLA_MASTER, _IFLA_STATS64 = 1, 10, 23
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
 _IFF_NOARP, _IFF_LOWER_UP = 0x80, 0x10000
 _ETHERNET: Final = 1
-_FAR_AWAY: Final = {socket.AF_INET: "1.0.0.0", socket.AF_INET6: "2000::"}
-"""Public addresses whose route names the gateway. Nothing is sent to them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,19 +98,9 @@ def find_lan(address: str, present: Collection[DeviceAddress], devices: Mapping[
 
 
 def with_gateway(lan: Lan) -> Lan:
-    """Look the gateway up. A dump of all routes would be slow on a router. A link that is down keeps the last gateway."""
-    family = parse_address(lan.own_address)[0]
-    target = parse_address(_FAR_AWAY[socket.AddressFamily(family)])[1]
-    body = _ROUTE.pack(family, 8 * len(target))
-    body += netlink.attribute(_RTA_DST, target) + netlink.attribute(_RTA_OIF, _INDEX.pack(lan.index))
-    try:
-        (payload,) = netlink.request(GET_ROUTE, netlink.ACKNOWLEDGE, body)
-    except OSError:  # there is no route
-        return lan
-    values = netlink.attributes(payload, _ROUTE.size)
-    if _RTA_GATEWAY not in values or values.get(_RTA_OIF) != _INDEX.pack(lan.index):
-        return lan
-    return replace(lan, gateway=format_address(values[_RTA_GATEWAY]))
+    """Look the gateway up. A link that is down keeps the last gateway."""
+    gateway = gateway_of(lan.index, parse_address(lan.own_address)[0])
+    return lan if gateway is None else replace(lan, gateway=gateway)
 
 
 def why_unusable(address: str, lan: Lan | None, present: Collection[DeviceAddress]) -> str:

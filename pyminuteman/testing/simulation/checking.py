@@ -124,6 +124,7 @@ class _Watched:
             took_seconds=now - attempt.began_at,
             failure=before.failure if passed else result,
             has_passed=passed or before.has_passed,
+            passed_at=now if passed else before.passed_at,
         )
         return self.health.verdict is not before.verdict
 

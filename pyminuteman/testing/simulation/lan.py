@@ -231,7 +231,7 @@ class LanNode(Machine):
         if number % _TICKS_TO_RENEW == 0 and election.held:
             self.addresses = dict.fromkeys(election.held, self.now + LEASE_SECONDS)
             if self.received > self._counted:
-                election.witness.note_traffic(self.now)
+                election.link.note_traffic(self.now)
             self._counted = self.received
         self.wake()
 

@@ -273,7 +273,7 @@ def test_a_node_that_is_cut_off_no_longer_waits_for_a_gateway_whose_route_has_go
     kill_gateway(lan)
     holder_of(lan).die()
     assert not moves_in(lan, 5)
-    election_of(standby).witness.address = None
+    election_of(standby).link.gateway = None
     assert takers_in(lan, 3) == [standby]
 
 
