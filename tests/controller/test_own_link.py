@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from errno import ECONNREFUSED, EHOSTUNREACH, ENETUNREACH
 
 import pytest
 
@@ -10,8 +11,10 @@ from pyminuteman.controller.backends.hosts import HostNews
 from pyminuteman.controller.backends.records import Gateway
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.steering import ClusterNews
+from pyminuteman.health.attempts import failed
+from pyminuteman.health.checks import failure_of
 from pyminuteman.health.monitor import Health
-from pyminuteman.health.results import Obstacle
+from pyminuteman.health.results import Obstacle, is_answer
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
@@ -229,3 +232,17 @@ def test_without_any_witness_only_a_failover_cuts(
     host.checked({1: replace(failure(host), passed_at=passed_at)})
     host.run(15)
     assert (1 not in host.weights()) is is_cut
+
+
+def test_a_promotion_does_not_make_a_mere_probe_certain() -> None:
+    host = Watcher(VIP(WEB, (backend(1), LOCAL), VIPSettings(check=HTTP, **DATABASE)), kernel={1: 1})
+    host.checked({1: replace(PASSES, passed_at=90), 100: replace(PASSES, since=95, failure=FAILED)})
+    host.answers = dict(NOBODY)
+    host.reports(SILENT, 1)
+    keeps(host, 30)
+
+
+@pytest.mark.parametrize(("code", "expected"), [(ECONNREFUSED, True), (EHOSTUNREACH, False), (ENETUNREACH, False)])
+def test_only_the_refusal_of_the_backends_host_is_an_answer(code: int, expected: bool) -> None:
+    last = failed(failure_of(OSError(code, ""), "10.0.0.1", 80), 0.1)
+    assert is_answer(last.result, last.obstacle) is expected
