@@ -115,14 +115,15 @@ def test_one_of_two_hosts_cuts_nothing_without_its_link_and_resets_when_the_othe
     if not is_static:
         host.run(HOST, "ip", "neighbour", "flush", "to", gateway, "nud", "permanent")
         stack.enter_context(host.firewall(SECOND, version, "INPUT -j DROP" if version == 4 else "INPUT -p tcp -j DROP"))
-    site.describe(FIRST)
+    site.places = [place for place in site.places if place[1] == 4]  # the members are known by these addresses
+    host.claim(4, PORT, (FIRST,), 'when_all_fail = "refuse"')  # by default, a VIP keeps its last backend
     site.cluster.start([HOST, FIRST])
     until(lambda: all(host.who(one, PORT, (node,)) == [f"n{FIRST}"] for node, one in site.places), "all are served", 120)
     site.cluster.wait_until(lambda: f"n{FIRST}" in str(site.cluster.ask(HOST, "/v1/backends")), "the nodes have met")
     clients = []
     for node, one in site.places:
         clients.append(stack.enter_context(host.socket(node, one)))
-        clients[-1].settimeout(2 * PATIENCE_SECONDS)
+        clients[-1].settimeout(PATIENCE_SECONDS)
         clients[-1].connect((VIPS[one], PORT))
     expect_answers(clients)
 

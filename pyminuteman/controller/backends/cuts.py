@@ -46,15 +46,15 @@ class Cuts:
         self._table = table
         self._probes = probes
         self._hosts = hosts
-        self._newcomers: set[Pair] = set()
-        """The backends that this process has not found in use. One may have been promoted while no daemon ran."""
+        self._were_out: set[Pair] = set()
+        """The backends that have been out. One that was promoted while no daemon ran has never failed a check here."""
 
     def decide(self, known: Knowledge, troubles: Mapping[Pair, Trouble], unhealthy: Container[Pair], now: float) -> None:
         vips = self._table.vips
         removed = {pair for pair, trouble in troubles.items() if _is_removed(vips[pair[0]], trouble, pair in unhealthy)}
         shared = {pair for pair in known.own_checks.keys() & troubles.keys() if pair in unhealthy}
         failures = self._of_hosts(known)
-        self._note_newcomers(known)
+        self._note_standbys(known, troubles)
         promotions = {vip: self._promotions(vip, known) for vip in {pair[0] for pair in shared}}
         for pair in removed | shared:
             if pair in shared and _is_replaced(known.own_checks[pair], promotions[pair[0]]):
@@ -101,9 +101,9 @@ class Cuts:
         backend = self._table.backend(*pair)
         return not self._table.own_addresses.isdisjoint((backend.address, backend.agent))
 
-    def _note_newcomers(self, known: Knowledge) -> None:
-        self._newcomers = {pair for pair in self._newcomers if pair in known.of_vips}
-        self._newcomers.update(pair for pair in known.unadmitted if self._table.vips[pair[0]].settings.cut_connections)
+    def _note_standbys(self, known: Knowledge, troubled: Iterable[Pair]) -> None:
+        self._were_out = {pair for pair in self._were_out if pair in known.of_vips}
+        self._were_out.update(pair for pair in troubled if self._table.vips[pair[0]].settings.cut_connections)
 
     def _promotions(self, key: VIPKey, known: Knowledge) -> list[float]:
         """When backends on this host began to pass a VIP's check. Any other may do so only because the link is back."""
@@ -115,7 +115,7 @@ class Cuts:
             health = known.own_checks.get(pair)
             if health is None or health.verdict is not Verdict.GOOD:
                 continue
-            if health.failure is not None or pair in self._newcomers:
+            if health.failure is not None or pair in self._were_out:
                 times.append(health.since)
         return times
 
