@@ -149,9 +149,8 @@ def _is_removed(vip: VIP, trouble: Trouble, is_unhealthy: bool) -> bool:
 
 
 def _is_replaced(health: Health, promotions: Iterable[float]) -> bool:
-    if health.verdict is not Verdict.BAD:
-        return False
-    return any(health.passed_at is None or health.passed_at < at for at in promotions)
+    has_successor = any(health.passed_at is None or health.passed_at < at for at in promotions)
+    return has_successor and health.verdict is Verdict.BAD
 
 
 def _of_check(address: str, health: Health, *, is_command: bool) -> Failure:
