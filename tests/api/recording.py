@@ -32,6 +32,7 @@ from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName
 from pyminuteman.vips.resolution import Reach
 from tests.api.double import ME, NAMED, ONE, OTHER, WALL, WEB, Double, observation, unix_api
+from tests.support.tools import USER
 
 RECORDED: Final = Path(__file__).parent / "recorded"
 MARK: Final = Override("anna", WALL - 1, "new disk")
@@ -143,8 +144,8 @@ def metrics_text() -> str:
 
 
 def written(plain: object) -> str:
-    """As it stands in the file: a line for each field, in its order."""
-    return json.dumps(plain, indent=1, ensure_ascii=False) + "\n"
+    """As it stands in the file: a line for each field, in its order. It is the same whoever runs the tests."""
+    return json.dumps(plain, indent=1, ensure_ascii=False).replace(f'"by": "{USER}"', '"by": "root"') + "\n"
 
 
 def main() -> None:

@@ -20,6 +20,7 @@ from pyminuteman.api.client_errors import DaemonForbidden, DaemonRefused, Daemon
 from tests.api.double import OTHER, TWO, WEB
 from tests.api.running import OK, Running, answering
 from tests.conftest import ROOT
+from tests.support.tools import USER
 from tests.support.waiting import PATIENCE_SECONDS
 
 Run = Callable[[Callable[[], Awaitable[None]]], None]
@@ -63,7 +64,7 @@ def test_async_client_makes_changes(run: Run, running: Running) -> None:
         async with AsyncDaemonClient(running.path) as client:
             await client.drain(node="two", reason="disk")
             (drain,) = await client.drains()
-            assert (drain.node, drain.by, drain.reason) == (str(OTHER), "root", "disk")
+            assert (drain.node, drain.by, drain.reason) == (str(OTHER), USER, "disk")
             await client.undrain(node="two")
             await client.drain(backend="10.0.0.2:8080", vip=str(WEB))
             await client.set_weight("10.0.0.2:8080", 5, reason="new")
@@ -74,11 +75,11 @@ def test_async_client_makes_changes(run: Run, running: Running) -> None:
 
     run(main)
     assert running.double.done == [
-        ("drain", OTHER, "root", "disk"),
-        ("undrain", OTHER, "root", ""),
-        ("drain", (WEB, TWO), "root", ""),
-        ("weight", (None, TWO), 5, "root", "new"),
-        ("clear", (None, TWO), "root", ""),
+        ("drain", OTHER, USER, "disk"),
+        ("undrain", OTHER, USER, ""),
+        ("drain", (WEB, TWO), USER, ""),
+        ("weight", (None, TWO), 5, USER, "new"),
+        ("clear", (None, TWO), USER, ""),
         ("reload",),
     ]
 

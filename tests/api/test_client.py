@@ -17,6 +17,7 @@ from pyminuteman.api.client_errors import DaemonForbidden, DaemonRefused, Daemon
 from pyminuteman.cli.exit_codes import FAILED, NOT_PERMITTED, UNAVAILABLE, code_for
 from tests.api.double import OTHER
 from tests.api.running import OK, Running, answering
+from tests.support.tools import USER
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 
@@ -36,7 +37,7 @@ def test_client_reads_and_makes_changes(running: Running) -> None:
         assert client.post("/v1/reload")["changes"] == ['log.level: "info" -> "debug"']
         assert client.push("pushed", {"vip": []})["vips"] == 0
         assert running.api.metrics()["connections_total"] == 1
-    assert running.double.done[0] == ("drain", OTHER, "root", "disk")
+    assert running.double.done[0] == ("drain", OTHER, USER, "disk")
 
 
 def test_client_raises_for_rejected_requests(running: Running) -> None:

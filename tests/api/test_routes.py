@@ -19,6 +19,7 @@ from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from tests.api.double import DEAD, ME, NAMED, ONE, OTHER, WEB, Double, observation, record, unix_api
 from tests.api.wire import answered, http
+from tests.support.tools import USER
 
 
 async def refused(client: HttpClient, method: str, path: str, **request: Any) -> tuple[int | None, dict[str, Any]]:
@@ -86,15 +87,15 @@ async def test_drains_name_who_did_it(tmp_path: Path) -> None:
         assert (reloaded["changes"], reloaded["restart"]) == (['log.level: "info" -> "debug"'], ['node.name: "" -> "x"'])
         assert reloaded["remarks"] == ["source: there is none"]
     assert double.done == [
-        ("drain", OTHER, "root", "disk"),
-        ("drain", OTHER, "root", ""),
-        ("drain", (WEB, ONE), "root", ""),
-        ("undrain", (None, ONE), "root", ""),
-        ("weight", (NAMED, type(ONE)("10.0.0.1", 9090)), 3, "root", "ö"),
-        ("clear", (None, ONE), "root", ""),
+        ("drain", OTHER, USER, "disk"),
+        ("drain", OTHER, USER, ""),
+        ("drain", (WEB, ONE), USER, ""),
+        ("undrain", (None, ONE), USER, ""),
+        ("weight", (NAMED, type(ONE)("10.0.0.1", 9090)), 3, USER, "ö"),
+        ("clear", (None, ONE), USER, ""),
         ("reload",),
     ]
-    assert [row["drain"] and row["drain"]["by"] for row in members["members"]] == [None, None, "root"]
+    assert [row["drain"] and row["drain"]["by"] for row in members["members"]] == [None, None, USER]
 
 
 @pytest.mark.parametrize(

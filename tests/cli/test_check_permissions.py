@@ -16,7 +16,7 @@ from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 
 @pytest.fixture
 def script(monkeypatch):
-    monkeypatch.setattr(check_files, "SERVICE_USER", "nobody")
+    monkeypatch.setattr(check_files, "SERVICE_USER", "daemon")
     with TemporaryDirectory(dir="/tmp") as directory:  # other users cannot enter pytest's directories
         path = Path(directory, "check")
         path.parent.chmod(0o755)
@@ -33,7 +33,7 @@ def warnings(directory, capsys, text):
 
 def test_check_config_judges_for_the_service(script, tmp_path, capsys):
     text = f'health.check = "exec:{script}"'
-    assert f"the user nobody, who cannot run '{script}': {script} belongs to" in warnings(tmp_path, capsys, text)
+    assert f"the user daemon, who cannot run '{script}': {script} belongs to" in warnings(tmp_path, capsys, text)
     script.chmod(0o755)
     assert "cannot run" not in warnings(tmp_path, capsys, text)
     script.parent.chmod(0o750)

@@ -33,6 +33,7 @@ from pyminuteman.membership import MemberStatus
 from tests.api.double import DEAD, ME, ONE, OTHER, TWO, WALL, WEB, record
 from tests.api.test_client import OK, Running, answering
 from tests.cli.conftest import Console
+from tests.support.tools import USER
 from tests.support.waiting import PATIENCE_SECONDS
 
 ROOT = Path(__file__).parents[2]
@@ -201,7 +202,7 @@ def test_draining_a_node_asks_and_shows_its_backends(verb: Any, cli: Console, ru
     assert "not confirmed" in verb("drain", "node", "two", stdin="n\n", expect=2).stderr
     assert running.double.done == []
     assert verb("drain", "node", "two", "--reason", "disk", stdin="y\n").stdout == "done: drain node two with 2 backends\n"
-    assert running.double.done == [("drain", OTHER, "root", "disk")]
+    assert running.double.done == [("drain", OTHER, USER, "disk")]
     verb("drain", "node", str(OTHER).upper(), "--yes")
     verb("undrain", "node", "two")
     assert [one[0] for one in running.double.done] == ["drain", "drain", "undrain"]
@@ -225,10 +226,10 @@ def test_backends_and_weights(verb: Any, running: Running) -> None:
     verb("weight", "10.0.0.1:8080", "5", "--vip", "tcp://11.0.0.1:80", "--reason", "big")
     verb("weight", "10.0.0.1:8080", "--clear")
     assert running.double.done == [
-        ("drain", (WEB, TWO), "root", "slow"),
-        ("undrain", (None, TWO), "root", ""),
-        ("weight", (WEB, ONE), 5, "root", "big"),
-        ("clear", (None, ONE), "root", ""),
+        ("drain", (WEB, TWO), USER, "slow"),
+        ("undrain", (None, TWO), USER, ""),
+        ("weight", (WEB, ONE), 5, USER, "big"),
+        ("clear", (None, ONE), USER, ""),
     ]
 
 
@@ -497,7 +498,7 @@ def test_forgetting_a_replaced_node_asks_about_its_own_vips(verb: Any, running: 
     running.double.seen = replace(running.double.seen, me=new, members={}, unlisted=(old,))
     assert "only it defines?\n  tcp://foo@marathon:443\n" in verb("members", "forget", name, expect=2).stderr
     verb("members", "forget", name, "--yes")
-    assert running.double.done == [("forget", OTHER, "root")]
+    assert running.double.done == [("forget", OTHER, USER)]
 
 
 def test_a_member_is_forgotten(verb: Any, running: Running) -> None:
@@ -508,5 +509,5 @@ def test_a_member_is_forgotten(verb: Any, running: Running) -> None:
         verb("members", "forget", "two", "--yes").stderr
         == "tcp://foo@marathon:443 will be removed, because only two defines it\ntwo is forgotten\n"
     )
-    assert running.double.done == [("forget", OTHER, "root")]
+    assert running.double.done == [("forget", OTHER, USER)]
     assert 'there is no node "nine"' in verb("members", "forget", "nine", expect=1).stderr

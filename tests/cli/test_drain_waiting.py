@@ -18,6 +18,7 @@ from pyminuteman.controller.operators.overrides import Override
 from tests.api.double import DEAD, ME, OTHER, TWO
 from tests.api.test_client import Running
 from tests.cli.conftest import Console
+from tests.support.tools import USER
 
 BACKEND = "10.0.0.2:8080"
 DRAIN = Override("ann", 1700000000.0)
@@ -168,10 +169,10 @@ def test_drain_list_shows_nodes_with_connections(drain: Any, running: Running) -
     running.tell("sync")
     said = drain().stdout.splitlines()
     assert said[0].split() == ["DRAINED", "FOR", "LEFT", "BY", "REASON"]
-    assert re.fullmatch(r"node two  \S+  connections at two; no report from one  root  disk", said[1])
+    assert re.fullmatch(rf"node two  \S+  connections at two; no report from one  {USER}  disk", said[1])
     left(running)
     running.tell("sync")
-    assert re.fullmatch(r"node two  \S+  none  root  disk", drain("list").stdout.splitlines()[1])
+    assert re.fullmatch(rf"node two  \S+  none  {USER}  disk", drain("list").stdout.splitlines()[1])
     assert json.loads(drain("list", "-o", "json").stdout)["drains"][0]["connected"] == []
 
 

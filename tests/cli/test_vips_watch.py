@@ -45,14 +45,14 @@ WEB, API = Service.tcp("11.0.0.1", 80), Service.tcp("11.0.0.2", 80)
 FOREIGN = ["-A -t 12.0.0.1:80 -s rr", "-a -t 12.0.0.1:80 -r 10.9.9.9:80 -m -w 1"]
 
 
-def vip(service: Service, *backends: int, drain: float = 0.0, weight: int = 1) -> VIP:
+def vip(service: Service, *backends: int, drain: float = 0.0, weight: int = 1, network: str = "10.0.0") -> VIP:
     key = VIPKey.tcp(service.key.address, service.key.port)
-    return VIP(key, tuple(Backend(f"10.0.0.{n}", 8080, weight) for n in backends), VIPSettings(drain_seconds=drain))
+    return VIP(key, tuple(Backend(f"{network}.{n}", 8080, weight) for n in backends), VIPSettings(drain_seconds=drain))
 
 
-def rows(service: Service, *backends: int, weight: int = 1) -> list[str]:
+def rows(service: Service, *backends: int, weight: int = 1, network: str = "10.0.0") -> list[str]:
     place = f"{service.key.address}:{service.key.port}"
-    return [f"-A -t {place} -s wlc", *(f"-a -t {place} -r 10.0.0.{n}:8080 -m -w {weight}" for n in backends)]
+    return [f"-A -t {place} -s wlc", *(f"-a -t {place} -r {network}.{n}:8080 -m -w {weight}" for n in backends)]
 
 
 class Spoken:
@@ -157,8 +157,8 @@ class Setting:
     def rules(self) -> list[str]:
         return IPVSTable(scope=Scope.everything(), backend=self.fake).export().splitlines()
 
-    def load(self, *services: Service, backends: tuple[int, ...] = (1, 2)) -> None:
-        wanted = {service: tuple(Destination(f"10.0.0.{n}", 8080) for n in backends) for service in services}
+    def load(self, *services: Service, backends: tuple[int, ...] = (1, 2), network: str = "10.0.0") -> None:
+        wanted = {service: tuple(Destination(f"{network}.{n}", 8080) for n in backends) for service in services}
         IPVSTable(scope=Scope.services(service.key for service in services), backend=self.fake).converge(wanted)
 
     def load_foreign(self) -> None:
@@ -600,18 +600,19 @@ async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(
 @pytest.mark.trio
 async def test_a_replica_gets_no_weight_before_the_vips_own_check_has_decided(setting: Setting, tmp_path: Path) -> None:
     (source,) = setting.sources
-    (tmp_path / "primary-10.0.0.1").touch()
+    network = "127.0.1"  # its hosts answer, and a host that hears nobody would cut nothing
+    (tmp_path / "primary-127.0.1.1").touch()
     settings = by_file(tmp_path, "primary", when_all_fail="refuse", cut_connections=True)
-    setting.load(WEB, backends=(1,))
+    setting.load(WEB, backends=(1,), network=network)
     async with setting.running():
-        source.say(replace(vip(WEB, 1, 2), settings=settings))
-        await setting.said("10.0.0.2:8080 of tcp://11.0.0.1:80 is unhealthy")
-        await setting.becomes(*rows(WEB, 1))
-        assert "10.0.0.1" not in setting.data, "no operation has touched the primary"
+        source.say(replace(vip(WEB, 1, 2, network=network), settings=settings))
+        await setting.said("127.0.1.2:8080 of tcp://11.0.0.1:80 is unhealthy")
+        await setting.becomes(*rows(WEB, 1, network=network))
+        assert "127.0.1.1" not in setting.data, "no operation has touched the primary"
         assert not re.search(r"-w [1-9]", setting.data)
-        (tmp_path / "primary-10.0.0.1").rename(tmp_path / "primary-10.0.0.2")
-        await setting.becomes(*rows(WEB, 2))
-        await setting.said("10.0.0.1:8080 of tcp://11.0.0.1:80 is unhealthy")
+        (tmp_path / "primary-127.0.1.1").rename(tmp_path / "primary-127.0.1.2")
+        await setting.becomes(*rows(WEB, 2, network=network))
+        await setting.said("127.0.1.1:8080 of tcp://11.0.0.1:80 is unhealthy")
 
 
 @pytest.mark.trio

@@ -9,6 +9,10 @@ from typing import NoReturn
 import pytest
 
 from pyminuteman._system.capabilities import Capability, Privileges
+from pyminuteman._system.client_identity import user_name
+
+USER = user_name(os.geteuid())
+"""Who runs the tests, and so is named as the author of their changes."""
 
 
 def is_ci() -> bool:
