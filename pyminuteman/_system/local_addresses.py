@@ -47,3 +47,14 @@ def is_own(address: str) -> bool:
     except OSError as error:
         return error.errno != errno.EADDRNOTAVAIL
     return True
+
+
+def is_assigned(address: str) -> bool:
+    """Whether a device of this host has an address. Unlike :func:`is_own`, it does not depend on ``ip_nonlocal_bind``."""
+    if ":" in address:
+        return address_towards(address) == address  # RFC 6724, section 5, rule 1
+    with suppress(OSError), socket.socket(IPV4, socket.SOCK_DGRAM) as probe:
+        probe.bind((address, 0))
+        probe.connect((address, _DISCARD))  # Linux finds no route from an address that it does not have
+        return True
+    return False

@@ -211,6 +211,7 @@ class Configurator:
         for reader in readers.values():
             if isinstance(reader, FileSource):  # also one that a program has made itself
                 reader.name_context.member_addresses = partial(make.member_addresses, runner.membership)
+                reader.name_context.node_name = self.config.node.name
                 reader.name_context.saved = self.saved_addresses
 
         def make_runner(name: str, source: Source) -> SourceRunner:

@@ -1,6 +1,7 @@
 """Looks up the host names that sources meet, with the system's resolver, and keeps their addresses.
 
-1. A name is looked up again after 25 s, and 5 s after a failure. The resolver does not tell an answer's time to live.
+1. Names that are kept fresh are looked up again after 5 s, but at most 50 in a second. A source that waits for its lookups
+   repeats them after 25 s, and 5 s after a failure. The resolver does not tell an answer's time to live.
 2. A failed lookup keeps the previous addresses, whatever the reason for it.
 3. The order of an answer changes nothing, because name servers rotate it.
 4. A source that needs one address gets the lowest, IPv4 first, and keeps it for as long as the name has it.
@@ -9,7 +10,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
@@ -20,6 +21,10 @@ from pyminuteman.addresses import WILDCARDS, format_address, parse_address
 
 REFRESH_SECONDS: Final = 25.0
 RETRY_SECONDS: Final = 5.0
+_FOLLOW_SECONDS: Final = 5.0
+_FOLLOW_GAP_SECONDS: Final = 0.02
+_REVIEW_SECONDS: Final = 0.5
+"""The shortest pause between two searches for due names, because each goes through all names."""
 _PATIENCE_SECONDS: Final = 7.0
 """A lookup is reported as failing after this long. The C library asks its second name server after 5 s: see resolv.conf(5)."""
 _LOOKUP_MAX_SECONDS: Final = 120.0
@@ -32,6 +37,8 @@ _THREADS_OF_FAILING: Final = 32
 _GAP_SECONDS: Final = 0.001
 """Lookups begin one after the other, so that quick ones need few threads, and do not flood the name server."""
 _SILENT: Final = "the name server does not answer"
+
+_Interpret = Callable[[str, Sequence[str]], Sequence[str]]
 
 
 class Answer(NamedTuple):
@@ -53,12 +60,16 @@ class _Name:
 class HostAddresses:
     """A cache of resolved host names. ``deadline_seconds`` limits each call of :meth:`look_up` as a whole.
 
+    ``interpret`` gets a name and the resolver's addresses, and returns those that count.
+
     Attributes:
         failures: The number of lookups that found no address.
         several: The number of lookups that found more than one.
     """
 
-    def __init__(self, deadline_seconds: float = 5.0) -> None:
+    def __init__(self, deadline_seconds: float = 5.0, interpret: _Interpret = lambda _name, found: found) -> None:
+        self._interpret = interpret
+        self._next_turn = -inf
         self._deadline = deadline_seconds
         self._names: dict[str, _Name] = {}
         self._news = trio.Event()
@@ -86,7 +97,8 @@ class HostAddresses:
         self.want(names)
         with trio.move_on_after(self._deadline):
             async with trio.open_nursery() as nursery:
-                self._start_due(nursery)
+                for count, (name, known) in enumerate(self._take_due()):
+                    nursery.start_soon(self._look_up, name, known, trio.current_time() + count * _GAP_SECONDS, REFRESH_SECONDS)
         return {name: known.chosen for name, known in self._names.items() if known.chosen is not None}
 
     async def keep_fresh(self, changed: Callable[[], object]) -> None:
@@ -94,22 +106,38 @@ class HostAddresses:
         async with trio.open_nursery() as nursery:
             while True:
                 self._news = trio.Event()
-                self._start_due(nursery)
+                self._start_in_turn(nursery)
                 await trio.sleep(_BATCH_SECONDS)  # many answers then make one change
                 if self._has_changed:
                     self._has_changed = False
                     changed()
-                with trio.move_on_at(min((known.due for known in self._names.values()), default=inf)):
+                with trio.move_on_after(self._pause()):
                     await self._news.wait()
 
-    def _start_due(self, nursery: trio.Nursery) -> None:
+    def _pause(self) -> float:
+        if not self._names:
+            return inf
+        until_due = min(known.due for known in self._names.values()) - trio.current_time()
+        return min(max(until_due, _REVIEW_SECONDS), _FOLLOW_SECONDS)
+
+    def _take_due(self) -> list[tuple[str, _Name]]:
         now = trio.current_time()
         due = [(name, known) for name, known in self._names.items() if known.due <= now]
-        for count, (name, known) in enumerate(due):
+        for _, known in due:
             known.due = inf
-            nursery.start_soon(self._look_up, name, known, now + count * _GAP_SECONDS)
+        return due
 
-    async def _look_up(self, name: str, known: _Name, began: float) -> None:
+    def _start_in_turn(self, nursery: trio.Nursery) -> None:
+        now = trio.current_time()
+        for count, (name, known) in enumerate(self._take_due()):
+            if known.answer.is_pending:  # a VIP waits for it, so it does not queue behind the repeated ones
+                begin = now + count * _GAP_SECONDS
+            else:
+                begin = max(now, self._next_turn)
+                self._next_turn = begin + _FOLLOW_GAP_SECONDS
+            nursery.start_soon(self._look_up, name, known, begin, _FOLLOW_SECONDS)
+
+    async def _look_up(self, name: str, known: _Name, began: float, again_seconds: float) -> None:
         before = known.answer.addresses
         threads = self._threads_of_failing if known.answer.failure else self._threads
         answer = Answer(before, _SILENT)
@@ -118,12 +146,12 @@ class HostAddresses:
             async with trio.open_nursery() as nursery:
                 nursery.cancel_scope.deadline = began + _LOOKUP_MAX_SECONDS
                 nursery.start_soon(self._report_silence, known)
-                answer = await _ask(name, before, threads)
+                answer = await _ask(name, before, threads, self._interpret)
                 nursery.cancel_scope.cancel()
         finally:
             self.failures += bool(answer.failure)
             self.several += not answer.failure and len(answer.addresses) > 1
-            known.due = trio.current_time() + RETRY_SECONDS if answer.failure else began + REFRESH_SECONDS
+            known.due = trio.current_time() + RETRY_SECONDS if answer.failure else began + again_seconds
             self._note(known, answer)
 
     async def _report_silence(self, known: _Name) -> None:
@@ -132,14 +160,15 @@ class HostAddresses:
             self._note(known, Answer(known.answer.addresses, _SILENT))
 
     def _note(self, known: _Name, answer: Answer) -> None:
-        self._has_changed |= answer != known.answer
+        if answer != known.answer:
+            self._has_changed = True
+            self._news.set()
         known.answer = answer
         if answer.addresses and known.chosen not in answer.addresses:  # otherwise it stays, because it has connections
             known.chosen = answer.addresses[0]
-        self._news.set()
 
 
-async def _ask(name: str, before: tuple[str, ...], threads: trio.CapacityLimiter) -> Answer:
+async def _ask(name: str, before: tuple[str, ...], threads: trio.CapacityLimiter, interpret: _Interpret) -> Answer:
     """Look up a name whose addresses were ``before``."""
     try:
         found = await resolve(name, socket.AF_UNSPEC, threads)
@@ -154,6 +183,7 @@ async def _ask(name: str, before: tuple[str, ...], threads: trio.CapacityLimiter
             if error.errno == socket.EAI_AGAIN:
                 failure = str(error.strerror)
                 found += (address for address in before if parse_address(address)[0] == family)
+    found = list(interpret(name, found))
     if not _usable(found):
         return Answer(before, f"no server can be at {found[0]}")
     ordered = sorted(set(map(parse_address, _usable(found))))

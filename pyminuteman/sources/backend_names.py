@@ -2,7 +2,7 @@
 
 1. Each address of the VIP's family becomes a backend. A VIP with a name has both families.
 2. If two entries lead to one backend, the one with the address counts, and else the first.
-3. A name at 127.0.1.1 is this host's own, as Debian's installer writes it into /etc/hosts.
+3. This host's own name gives the node's address: see :mod:`pyminuteman.sources.own_name`.
 4. A name without an address gives no backend, and is reported. If its VIP has no other backend, the VIP stays as it was.
 5. An edit that removes backends from a VIP waits for the first lookups of that VIP's new names, which may be the same servers.
 """
@@ -11,15 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from pyminuteman.sources.address_cache import Answer
 from pyminuteman.sources.backend_rows import NamedBackend
 from pyminuteman.sources.base import BackendName, SourceProblem, SourceState
+from pyminuteman.sources.own_name import THIS_NODE
 from pyminuteman.vips.model import VIP, VIPKey
 from pyminuteman.vips.policy import forbidden_kind
-
-_OWN_NAME_AT: Final = "127.0.1.1"
 
 
 class NamesOfVIP(NamedTuple):
@@ -98,6 +97,12 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
         for backend in found:
             backends.setdefault(backend.key, backend)
         names.append(BackendName(vip.key, name, tuple(backend.key for backend in found), answer.is_pending))
+        if loopback := [backend.address for backend in found if forbidden_kind(backend.address) == "loopback"]:
+            reason = (
+                f"the host name {name} has the loopback address {loopback[0]}, which other hosts cannot reach. "
+                "For this host, write its own name or its address; otherwise correct /etc/hosts or the name server"
+            )
+            problems.append(SourceProblem(listed.where, reason, kind="unresolved"))
         if answer.failure:
             trouble = f"cannot be looked up ({answer.failure})"
         elif not found and not answer.is_pending:
@@ -113,9 +118,14 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
 
 
 def _addresses(vip: VIPKey, answer: Answer, own: Sequence[str]) -> list[str]:
-    if _OWN_NAME_AT in answer.addresses:
-        return [address for address in _of_family(vip, own) if not forbidden_kind(address)][:1]
-    return _of_family(vip, answer.addresses)
+    if THIS_NODE not in answer.addresses:
+        return _of_family(vip, answer.addresses)
+    answered = [address for address in answer.addresses if not forbidden_kind(address)]
+    usable = [address for address in _of_family(vip, [*own, *answered]) if not forbidden_kind(address)]
+    if not answered:
+        return usable[:1]
+    first_of_family = {":" in address: address for address in reversed(usable)}
+    return list(first_of_family.values())
 
 
 def _of_family(vip: VIPKey, addresses: Sequence[str]) -> list[str]:

@@ -2,32 +2,39 @@
 
 from __future__ import annotations
 
+import logging
+import socket
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import trio
 
-from pyminuteman._system.local_addresses import outward_addresses
+from pyminuteman._system.local_addresses import is_assigned, outward_addresses
 from pyminuteman.sources.address_cache import REFRESH_SECONDS, HostAddresses
 from pyminuteman.sources.backend_names import BackendNames, NamesOfVIP
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.saved_addresses import SavedAddresses
+from pyminuteman.sources.name_changes import NameChanges
+from pyminuteman.sources.own_name import is_own_name, own_answer
+from pyminuteman.sources.saved_addresses import Addresses, SavedAddresses
 from pyminuteman.vips.model import VIPKey
 
 _FIRST_ANSWERS_SECONDS: Final = 0.2
 """A state waits this long for new names, so that a VIP usually begins with all its backends."""
+_log = logging.getLogger("pyminuteman.daemon")
 
 
 class NameContext:
-    """What the names of one source need beyond a single opening of it. A node or a command sets the first two.
+    """What the names of one source need beyond a single opening of it. A node or a command sets these attributes.
 
     Attributes:
         member_addresses: Returns the addresses at which other nodes know this host.
+        node_name: The node's configured name, which counts as a name of this host.
         saved: Has the addresses from before a restart.
     """
 
     def __init__(self, source: str) -> None:
         self.member_addresses: Callable[[], Sequence[str]] = tuple
+        self.node_name = ""
         self.saved = SavedAddresses()
         self.source = source
         self.backends = BackendNames()
@@ -39,7 +46,8 @@ class FileNames:
     def __init__(self, put: Callable[[SourceState], None], context: NameContext) -> None:
         self._put = put
         self._context = context
-        self._hosts = HostAddresses()
+        self._hosts = HostAddresses(interpret=self._interpret)
+        self._changes = NameChanges()
         self._listed = SourceState()
         self._named: Mapping[VIPKey, NamesOfVIP] = {}
         self._names: set[str] = set()
@@ -50,6 +58,7 @@ class FileNames:
         self._listed, self._named = listed, named
         self._names = {backend.name for of_vip in named.values() for backend in of_vip.backends}
         self._hosts.want(self._names, self._context.saved.last)
+        self._log_changes(self._addresses())  # the first answers are then compared with the saved addresses
         if any(self._hosts.answer(name).is_pending for name in self._names):
             self._wait.deadline = min(self._wait.deadline, trio.current_time() + _FIRST_ANSWERS_SECONDS)
         else:
@@ -66,12 +75,25 @@ class FileNames:
                 if self._named:
                     self._hand_on()
 
+    def _interpret(self, name: str, found: Sequence[str]) -> Sequence[str]:
+        if is_own_name(name, (socket.gethostname(), self._context.node_name)):
+            return own_answer(found, is_assigned)
+        return found
+
+    def _addresses(self) -> Addresses:
+        return {name: found for name in self._names if (found := self._hosts.answer(name).addresses)}
+
+    def _log_changes(self, addresses: Addresses) -> None:
+        for line in self._changes.lines(addresses, trio.current_time()):
+            _log.info("%s", line)
+
     def _wake(self) -> None:
         self._wait.cancel()
 
     def _hand_on(self) -> None:
         context = self._context
-        addresses = {name: found for name in self._names if (found := self._hosts.answer(name).addresses)}
+        addresses = self._addresses()
+        self._log_changes(addresses)
         context.saved.remember(context.source, addresses, is_complete=not self._listed.unknown)
         own = (*context.member_addresses(), *outward_addresses()) if self._named else ()
         self._put(context.backends.resolve(self._listed, self._named, self._hosts.answer, own))
