@@ -20,6 +20,7 @@ from pyminuteman.cli.terminal import clean, err, out
 def reload_command(*, path: Path, form: str) -> int:
     """Reload the daemon's configuration, and show what has changed and what needs a restart.
 
+    It also reads the VIP files again.
     If the configuration is invalid, nothing changes. You can check it first with 'minuteman check-config'.
     """
     with DaemonClient(path) as client:

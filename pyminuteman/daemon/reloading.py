@@ -76,12 +76,13 @@ class Reloader:
         async with self._lock:
             try:
                 pending = await trio.to_thread.run_sync(self._read)
+                files = await configurator.read_files(pending.prepared)
                 keys = configurator.change_keys(pending.prepared)
             except MinutemanError as error:
                 self._failure = str(error)
                 self.parts.runner.events.emit("reload", f"nothing was changed: {error}", {"error": str(error)})
                 raise
-            reloaded = self._apply(pending, keys)
+            reloaded = self._apply(pending, [*keys, *files])
             await configurator.finish()
             await self.parts.pushes.prune()
             return reloaded
@@ -107,12 +108,12 @@ class Reloader:
             apply_api=(lambda: None) if self.api is None else self.api.renewal(config.api),
         )
 
-    def _apply(self, pending: _PendingReload, keys: list[str]) -> Reloaded:
+    def _apply(self, pending: _PendingReload, other_changes: list[str]) -> Reloaded:
         events, configurator = self.parts.runner.events, self.parts.configurator
         # Compare with the effective configuration, not the last one read: then reverting a key works, and a pending restart
         # is reported on every reload.
         lines, restart = describe_changes(configurator.config, pending.loaded)
-        lines += keys
+        lines += other_changes
         self._failure, self._pending = "", tuple(restart)
         start_log(pending.prepared.config.log)
         log_remarks(pending.remarks)

@@ -25,12 +25,13 @@ from pyminuteman.node import composition as make
 from pyminuteman.node import operator_sources
 from pyminuteman.sources import saved_addresses
 from pyminuteman.sources.base import Source
-from pyminuteman.sources.file import FileSource
+from pyminuteman.sources.file import FileSource, read_again
 from pyminuteman.vips.policy import Policy
 
 _WITHDRAW_SECONDS: Final = 2.0
 """How long a change waits for the store to take the withdrawal of removed sources' claims."""
 _RETRY_SECONDS: Final = 2.0
+_READ_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +88,22 @@ class Configurator:
         key_file = config.cluster.key_file
         readers = {source.name: make.reader_of(source, config.node, self._runner.membership) for source in moved}
         return Prepared(config, readers, () if key_file is None else tuple(load_key_entries(key_file)))
+
+    async def read_files(self, prepared: Prepared) -> list[str]:
+        """Read the VIP files of the sources that stay, and describe what changed. Not every change causes an event."""
+        lines: dict[str, str] = {}
+
+        async def read(name: str, reader: FileSource) -> None:
+            lines[name] = "its files are still being read"
+            lines[name] = "its files have changed" if await read_again(reader) else ""
+
+        staying = {source.name for source in prepared.config.sources} - prepared.readers.keys()
+        with trio.move_on_after(_READ_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for name, reader in self.readers.items():
+                    if name in staying and isinstance(reader, FileSource):
+                        nursery.start_soon(read, name, reader)
+        return [f"source {name}: {line}" for name, line in sorted(lines.items()) if line]
 
     def change_keys(self, prepared: Prepared) -> list[str]:
         """Install the cluster's keys, and describe what changed.

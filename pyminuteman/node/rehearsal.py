@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -12,8 +13,11 @@ from pyminuteman.api.problems.wording import LISTED_MAX
 from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.own import claims_of
+from pyminuteman.controller.options import SourceConfig
 from pyminuteman.node import composition as make
+from pyminuteman.sources.backend_rows import other_family
 from pyminuteman.sources.base import Source, SourceState, awaits_lookups
+from pyminuteman.sources.file import FileSource, paths_read
 from pyminuteman.vips.check_files import closed_to_service
 from pyminuteman.vips.model import VIP
 
@@ -24,33 +28,81 @@ _POLL_SECONDS: Final = 0.3
 
 def rehearse(config: Configuration, kinds: Collection[str]) -> tuple[list[Remark], list[Remark]]:
     """The mistakes in a node's sources of these kinds, and warnings about them. It blocks."""
-    policy, hosts = make.policy_of(config), {config.node.bind.address, *config.node.addresses}
     mistakes: list[Remark] = []
     warnings: list[Remark] = []
     for index, source in enumerate(config.sources):
         if source.kind not in kinds:
             continue
-        reader = make.reader_of(source)
-        state = trio.run(_first_state, reader)
+        key, reader = f"source[{index}]", make.reader_of(source)
+        state = _read(config, reader)
         if state is None:  # the files may be installed later, or be on the host that the configuration is meant for
-            warnings += _remarks(index, [f"it cannot be read: {reader.status.reason or 'no answer in time'}"])
+            warnings.append(Remark(key, _unread(reader)))
             continue
-        vouch = make.vouch_of(config, source)
-        # The names may resolve only on the host that the files are meant for. The VIP's own address can be judged anyway.
-        unresolved = [VIP(key) for key in dict.fromkeys(name.vip for name in state.host_names) if key in state.unknown]
-        vips = [*state.vips, *unresolved]
-        claims = claims_of(source.name, vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ())
-        invalid = [str(problem) for problem in state.problems if problem.kind == "invalid"]
-        ignored = [str(problem) for problem in state.problems if problem.kind != "invalid"]
-        mistakes += _remarks(index, [*invalid, *map(explain_refusal, policy.judge(claims, hosts).refusals)])
-        warnings += _remarks(index, [*ignored, *closed_to_service(vip.settings.check for vip in state.vips)])
+        mistakes += _remarks(key, _mistakes(config, source, state))
+        warnings += _remarks(key, _warnings(state, paths_read(reader) if isinstance(reader, FileSource) else ()), "warnings")
     return mistakes, warnings
 
 
-def _remarks(index: int, texts: list[str]) -> list[Remark]:
+def rehearse_draft(config: Configuration, draft: Path) -> tuple[list[Remark], list[Remark]]:
+    """Like :func:`rehearse`, for a file that is not in place yet.
+
+    It counts as a part of the file source in whose directory it lies, or else of the first one.
+    """
+    sources = [source for source in config.sources if source.kind == "file"]
+    if not sources:
+        return [Remark("draft", 'no source reads VIP files; add a [[source]] with place = "file:/etc/minuteman/vips.d"')], []
+    reader = FileSource(draft)
+    state = _read(config, reader)
+    if state is None:
+        return [Remark("draft", _unread(reader))], []
+    source = next((source for source in sources if _reads(source, reader.path.parent)), sources[0])
+    return _remarks("draft", _mistakes(config, source, state)), _remarks("draft", _warnings(state, ()), "warnings")
+
+
+def _reads(source: SourceConfig, directory: Path) -> bool:
+    reader = make.reader_of(source)
+    return isinstance(reader, FileSource) and reader.path == directory
+
+
+def _read(config: Configuration, reader: Source) -> SourceState | None:
+    node = config.node
+    if isinstance(reader, FileSource):
+        reader.name_context.node_name = node.name
+        reader.name_context.member_addresses = lambda: ((node.advertise or node.bind).address, *node.addresses)
+    return trio.run(_first_state, reader)
+
+
+def _unread(reader: Source) -> str:
+    return f"it cannot be read: {reader.status.reason or 'no answer in time'}"
+
+
+def _mistakes(config: Configuration, source: SourceConfig, state: SourceState) -> list[str]:
+    policy, hosts = make.policy_of(config), {config.node.bind.address, *config.node.addresses}
+    vouch = make.vouch_of(config, source)
+    # The names may resolve only on the host that the files are meant for. The VIP's own address can be judged anyway.
+    unresolved = [VIP(key) for key in dict.fromkeys(name.vip for name in state.host_names) if key in state.unknown]
+    vips = [*state.vips, *unresolved]
+    claims = claims_of(source.name, vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ())
+    invalid = [str(problem) for problem in state.problems if problem.kind == "invalid"]
+    return [*invalid, *_of_other_family(vips), *map(explain_refusal, policy.judge(claims, hosts).refusals)]
+
+
+def _of_other_family(vips: Iterable[VIP]) -> Iterator[str]:
+    for vip in vips:
+        for backend in vip.backends:
+            if isinstance(vip.key.host, str) and (":" in backend.address) != (":" in vip.key.host):
+                yield other_family(vip.key, backend.address)
+
+
+def _warnings(state: SourceState, files: Iterable[str]) -> list[str]:
+    ignored = [str(problem) for problem in state.problems if problem.kind != "invalid"]
+    return [*ignored, *closed_to_service((vip.settings.check for vip in state.vips), files), *map(str, state.warnings)]
+
+
+def _remarks(key: str, texts: list[str], rest: str = "VIPs or backends would be left out") -> list[Remark]:
     if len(texts) > LISTED_MAX:
-        texts = [*texts[:LISTED_MAX], f"{len(texts) - LISTED_MAX:,} more VIPs or backends would be left out"]
-    return [Remark(f"source[{index}]", text) for text in texts]
+        texts = [*texts[:LISTED_MAX], f"{len(texts) - LISTED_MAX:,} more {rest}"]
+    return [Remark(key, text) for text in texts]
 
 
 async def _first_state(source: Source) -> SourceState | None:

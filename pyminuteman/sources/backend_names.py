@@ -26,6 +26,8 @@ class NamesOfVIP(NamedTuple):
 
     where: str
     backends: tuple[NamedBackend, ...]
+    is_paired: bool = False
+    """Whether its entry also has a VIP of the other family, for which some of the names may be meant."""
 
 
 class _Resolved(NamedTuple):
@@ -92,6 +94,7 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
     backends = {backend.key: backend for backend in vip.backends}
     names: list[BackendName] = []
     problems: list[SourceProblem] = []
+    has_backends = bool(backends) or any(_addresses(vip.key, answer, own) for answer in answers)
     for (name, template), answer in zip(listed.backends, answers, strict=True):
         found = [replace(template, address=address) for address in _addresses(vip.key, answer, own)]
         for backend in found:
@@ -105,6 +108,8 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
             problems.append(SourceProblem(listed.where, reason, kind="unresolved"))
         if answer.failure:
             trouble = f"cannot be looked up ({answer.failure})"
+        elif listed.is_paired and has_backends:
+            continue
         elif not found and not answer.is_pending:
             trouble = f"has no address that {vip.key} can use, only {answer.addresses[0]}"
         else:

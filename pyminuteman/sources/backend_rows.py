@@ -6,13 +6,14 @@ A backend is a table, or a string with its address and an optional port. Only a 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from pyminuteman.addresses import PORT_MAX, WILDCARDS, is_host_name, parse_address, parse_endpoint
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import IPVSError
+from pyminuteman.plain import typed
 from pyminuteman.plain.fields import Invalid, Place, as_table, get, ip_address, number, short, tables
 from pyminuteman.plain.ipvs_words import check_port
 from pyminuteman.vips.model import ONLY_IN_FILES, WEIGHT_MAX, Backend, BackendKey, VIPKey
@@ -23,6 +24,9 @@ KEYS: Final = frozenset({"address", "port", "weight", "agent", "local", "backup"
 
 _WITH_PORT: Final = re.compile(r"(\[[^\]]*\]|[^:]*):([^:]*)")
 """An IPv6 address has several colons, so it has a port only behind brackets."""
+_LIKE_ADDRESS: Final = re.compile(r"[0-9./]*|(?:[0-9]+\.){3}[^.]*|.*:.*")
+_OF_OTHER_VIP: Final = object()
+"""Takes the place of a backend in a list, so that messages still count the others as the document does."""
 
 
 class NamedBackend(NamedTuple):
@@ -36,19 +40,23 @@ def read_backends(
     row: Mapping[str, Any], key: VIPKey, forward: ForwardingMethod, place: Place, *, takes_names: bool
 ) -> tuple[tuple[Backend, ...], tuple[NamedBackend, ...]]:
     """A VIP's backends with addresses, and those with names. Raises Invalid."""
-    items = tables(row, "backend", place)
+    items = listed(row) or tables(row, "backend", place)
     if len(items) > BACKENDS_MAX:
         raise Invalid((*place, "backend"), f"there are {len(items)} backends; a VIP may have at most {BACKENDS_MAX}")
     seen: set[tuple[str, int]] = set()
     backends: list[Backend] = []
     named: list[NamedBackend] = []
+    strangers: list[tuple[str, Place]] = []
     for index, item in enumerate(items):
+        if item is _OF_OTHER_VIP:
+            continue
         here: Place = (*place, "backend", index)
-        table = as_table(item, here, KEYS) if isinstance(item, dict) else _table_of(item, here)
+        table = _table_of(item, here)
         host = ip_address(table, "address", here)
         if not _address_refusal(host):
             backend = _backend(table, host, key, forward, here)
-            _check_family(host, key, forward, here)
+            if isinstance(key.host, str) and (":" in host) != (":" in key.host):
+                strangers.append((host, here))
             backends.append(backend)
         else:
             host = _name(host, here, takes_names=takes_names)
@@ -57,10 +65,44 @@ def read_backends(
         if (host, backend.port) in seen:
             raise Invalid(here, f"{key} has backend {BackendKey(host, backend.port)} twice")
         seen.add((host, backend.port))
+    # A tunnel that has usable backends too stays valid, because such files are in use. The others are reported as left out.
+    if strangers and (forward is not ForwardingMethod.TUNNEL or len(strangers) == len(seen)):
+        host, here = strangers[0]
+        raise Invalid((*here, "address"), other_family(key, host))
     return tuple(backends), tuple(named)
 
 
-def _table_of(item: object, place: Place) -> dict[str, str]:
+def listed(row: Mapping[str, Any]) -> Sequence[object]:
+    """The items in an entry's ``backend``, which may be a single string. Anything else has none."""
+    value = row.get("backend")
+    if isinstance(value, str):
+        return [value]
+    return value if isinstance(value, list) else ()
+
+
+def of_family(items: Sequence[object], *, is_ipv6: bool) -> list[object]:
+    """The items for a VIP of one family. If it would have none, all stay, so that it is refused instead of emptied."""
+    kept = [item if _may_be(item, is_ipv6=is_ipv6) else _OF_OTHER_VIP for item in items]
+    return list(items) if all(item is _OF_OTHER_VIP for item in kept) else kept
+
+
+def _may_be(item: object, *, is_ipv6: bool) -> bool:
+    try:
+        address = typed.address(get(_table_of(item, ()), "address", (), str))
+    except Invalid:
+        return True
+    return not address or (":" in address) == is_ipv6
+
+
+def other_family(key: VIPKey, address: str) -> str:
+    """The message for a backend that its VIP cannot use."""
+    has, needs = ("IPv6", "IPv4") if ":" in address else ("IPv4", "IPv6")
+    return f"{key} and {address} are in different address families: use the backend's {needs} address, or an {has} VIP"
+
+
+def _table_of(item: object, place: Place) -> Mapping[str, Any]:
+    if isinstance(item, dict):
+        return _with_port_apart(as_table(item, place, KEYS), place)
     text = item.strip() if isinstance(item, str) else None
     if text is None or "://" in text or " " in text:
         advice = 'write "10.0.0.5:8080", or a table such as { address = "10.0.0.5", port = 8080, weight = 2 }'
@@ -69,23 +111,33 @@ def _table_of(item: object, place: Place) -> dict[str, str]:
     return {"address": text} if match is None else {"address": match[1], "port": match[2]}
 
 
+def _with_port_apart(table: Mapping[str, Any], place: Place) -> Mapping[str, Any]:
+    text = get(table, "address", place, str)
+    match = _WITH_PORT.fullmatch(text.strip())
+    if match is None or "://" in text:
+        return table
+    port = number({"port": match[2]}, "port", place, (1, PORT_MAX))
+    if number(table, "port", place, (1, PORT_MAX), port) != port:
+        raise Invalid(
+            (*place, "port"), f"port {short(table['port'])} differs from the port in {short(text)}; remove one of them"
+        )
+    return {**table, "address": match[1], "port": port}
+
+
 def _name(text: str, place: Place, *, takes_names: bool) -> str:
     """The host name in a text that is no usable address."""
     name = text.strip().lower()
     if not is_host_name(name):
-        advice = "; in a table, the port has a key of its own" if _WITH_PORT.fullmatch(name) else ""
-        raise Invalid((*place, "address"), _address_refusal(text) + advice)
+        reason = _address_refusal(text)
+        if takes_names and not _LIKE_ADDRESS.fullmatch(name):
+            reason = (
+                f"{short(text)} is neither a host name nor an IP address. A host name has parts of 1 to 63 letters, digits "
+                "and inner hyphens, with single dots between them"
+            )
+        raise Invalid((*place, "address"), reason)
     if not takes_names:
         raise Invalid((*place, "address"), f"{_address_refusal(text)}; {ONLY_IN_FILES}")
     return name
-
-
-def _check_family(address: str, key: VIPKey, forward: ForwardingMethod, place: Place) -> None:
-    if not isinstance(key.host, str) or forward is ForwardingMethod.TUNNEL:
-        return
-    if (":" in address) != (":" in key.host):
-        reason = f"{key} and {address} are in different address families, which needs forward = 'tunnel'"
-        raise Invalid((*place, "address"), reason)
 
 
 @lru_cache(4096)

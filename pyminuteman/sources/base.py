@@ -72,6 +72,7 @@ class SourceState:
         rivals: Other principals' descriptions of VIPs in ``vips``, best first. A node uses one if its policy refuses the
             winner.
         host_names: Internal. The host names that a file gives to backends.
+        warnings: Internal. What is valid in a file and takes effect, but is hardly ever meant.
     """
 
     vips: tuple[VIP, ...] = ()
@@ -80,6 +81,7 @@ class SourceState:
     own_ports: tuple[VIP, ...] = ()
     rivals: tuple[VIP, ...] = field(default=(), repr=False)
     host_names: tuple[BackendName, ...] = field(default=(), repr=False)
+    warnings: tuple[SourceProblem, ...] = field(default=(), repr=False)
 
     @classmethod
     def of(cls, vips: Iterable[VIP], problems: Iterable[SourceProblem] = (), unknown: Iterable[VIPKey | None] = ()) -> Self:

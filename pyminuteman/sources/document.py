@@ -5,14 +5,16 @@
 3. An invalid VIP is skipped entirely, or some of its backends would get all its connections. Its key, if readable, is reported
    with the error so that the VIP is not removed.
 4. Only a file of this host may name a program as a check, or a host as a backend. Other documents come from the network.
-5. An entry with a list in ``listen`` means the same as one entry for each item.
+5. An entry with a list in ``listen`` means the same as one entry for each item. If it has both address families, each
+   VIP takes the backends of its own.
 
 Key names match those of desired IPVS tables (docs/without-a-daemon.md).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Final
@@ -28,7 +30,7 @@ from pyminuteman.plain.ipvs_words import (
     PROTOCOLS,
 )
 from pyminuteman.plain.text import decode, parse
-from pyminuteman.sources import backend_rows
+from pyminuteman.sources import backend_rows, doubts
 from pyminuteman.sources.backend_rows import NamedBackend
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState, reuse_equal
 from pyminuteman.vips.check_document import host_file_in
@@ -65,6 +67,7 @@ KEYS: Final[Mapping[str, frozenset[str]]] = {
 _PORTS: Final = (1, PORT_MAX)
 _LISTEN: Final = "tcp://198.18.0.1:80, udp://[fd00::1]:53"
 _ADDRESS_SIGNS: Final = frozenset("0123456789abcdefABCDEF.:[]")
+_SEVERAL_PORTS: Final = re.compile(r"(\[[^\]]*\]|[0-9.]+):([0-9]+) *[-,;: ].*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,12 +86,15 @@ class Fault:
 class Reading:
     """A parsed document: its VIPs, sorted by key and unique, and its faults in document order.
 
-    The backends with host names are in ``named``, and not in their VIPs.
+    The backends with host names are in ``named``, and not in their VIPs. Only a file gets ``warnings``, and
+    ``paired``: the VIPs whose entry listens in both address families.
     """
 
     vips: tuple[VIP, ...] = ()
     faults: tuple[Fault, ...] = ()
     named: Mapping[VIPKey, tuple[NamedBackend, ...]] = field(default_factory=dict)
+    warnings: tuple[tuple[Place, str], ...] = field(default=(), repr=False)
+    paired: frozenset[VIPKey] = field(default=frozenset(), repr=False)
 
 
 def parse_vip(document: object, where: str) -> VIP:
@@ -155,7 +161,8 @@ def read_document(document: object, require_files: Callable[[HealthCheck], None]
     named: dict[VIPKey, tuple[NamedBackend, ...]] = {}
     first: dict[VIPKey, tuple[int, object]] = {}
     faults: list[Fault] = []
-    for index, item in _single_entries(tables(top, "vip", ())):
+    rows = tables(top, "vip", ())
+    for index, item in _single_entries(rows):
         place: Place = ("vip", index)
         key = key_of(item)
         try:
@@ -173,7 +180,40 @@ def read_document(document: object, require_files: Callable[[HealthCheck], None]
         except Invalid as error:
             faults.append(Fault(error.place, error.reason, key))
     ordered = tuple(sorted(vips.values(), key=lambda vip: vip.key.sort_key))
-    return Reading(ordered, tuple(faults), {key: names for key, names in named.items() if names and key in vips})
+    named = {key: names for key, names in named.items() if names and key in vips}
+    if require_files is None:
+        return Reading(ordered, tuple(faults), named)
+    of_entry: dict[int, list[VIP]] = {}
+    for key, vip in vips.items():
+        of_entry.setdefault(first[key][0], []).append(vip)
+    warnings = [(("vip", at), text) for at, made in of_entry.items() for text in _doubts(rows[at], made, named)]
+    paired = [vip.key for made in of_entry.values() if _has_both_families(one.key for one in made) for vip in made]
+    return Reading(ordered, tuple(faults), named, tuple(warnings), frozenset(paired))
+
+
+def _doubts(row: Mapping[str, Any], vips: Sequence[VIP], named: Mapping[VIPKey, Sequence[NamedBackend]]) -> Iterator[str]:
+    """The warnings about one entry, which has given these VIPs."""
+    yield from doubts.ports_without_brackets(backend_rows.listed(row))
+    listening = {vip.key.port for vip in vips}
+    for vip in vips:
+        backends = (*vip.backends, *(one.template for one in named.get(vip.key, ())))
+        if warning := doubts.crossed_ports(vip.key, listening, (backend.port for backend in backends)):
+            yield warning
+            return
+
+
+def _has_both_families(keys: Iterable[VIPKey | None]) -> bool:
+    return len({":" in str(key.host) for key in keys if key is not None}) > 1
+
+
+def _copies(row: dict[str, Any], items: Sequence[object]) -> Iterator[object]:
+    keys = [key_of({"listen": item}) for item in items]
+    backends = backend_rows.listed(row) if _has_both_families(keys) else ()
+    for item, key in zip(items, keys, strict=True):
+        copy = row | {"listen": item}
+        if backends and key is not None:
+            copy["backend"] = backend_rows.of_family(backends, is_ipv6=":" in str(key.host))
+        yield copy
 
 
 def _single_entries(rows: Sequence[object]) -> list[tuple[int, object]]:
@@ -184,7 +224,7 @@ def _single_entries(rows: Sequence[object]) -> list[tuple[int, object]]:
         if isinstance(row, dict) and (items := _listed(row, "listen")):
             count += len(items) - 1
             copied += (len(items) - 1) * len(_listed(row, "backend"))
-            copies: Iterable[object] = (row | {"listen": item} for item in items)
+            copies: Iterable[object] = _copies(row, items)
         else:
             copies = [row]
         if count > VIPS_MAX:
@@ -293,6 +333,9 @@ def _key_by_address(listen: str) -> VIPKey:
     try:
         address, port = parse_endpoint(rest.strip())
     except ValueError as error:
+        if several := _SEVERAL_PORTS.fullmatch(rest.strip()):
+            example = f'["{scheme}://{several[1]}:{several[2]}", ...]'
+            raise ValueError(f"has more than one port; write a list with one item for each port, as in {example}") from None
         hint = "" if _ADDRESS_SIGNS.issuperset(rest) else "; for a named VIP, set name and port instead of listen"
         raise ValueError(f"is invalid: {error}{hint}") from None
     if port is None:

@@ -81,6 +81,7 @@ class FileReading:
         wrong: Keys of the invalid VIPs; None stands for one that cannot be identified.
         lacks_files: Whether a check's program or CA file is missing, so that the same text may be valid later.
         named: Internal. The backends with host names, which ``vips`` lack.
+        warnings: Internal. What is valid, but hardly ever meant.
     """
 
     vips: tuple[VIP, ...]
@@ -88,6 +89,7 @@ class FileReading:
     wrong: frozenset[VIPKey | None] = frozenset()
     lacks_files: bool = False
     named: Mapping[VIPKey, NamesOfVIP] = field(default_factory=dict, hash=False)
+    warnings: tuple[SourceProblem, ...] = field(default=(), repr=False)
 
 
 Interpret = Callable[[str, Path], FileReading]
@@ -114,13 +116,16 @@ def read_text_as(kind: str, text: str, path: Path) -> FileReading:
         reading = read_document(data, require_once)
     except Invalid as error:
         raise ConfigurationError(path, key_with_line(lines_of(kind, text), error.place), error.reason) from None
-    named = {key: NamesOfVIP(str(path), backends) for key, backends in reading.named.items()}
-    if not reading.faults:
+    named = {key: NamesOfVIP(str(path), backends, key in reading.paired) for key, backends in reading.named.items()}
+    if not reading.faults and not reading.warnings:
         return FileReading(reading.vips, named=named)
     lines = lines_of(kind, text)
     problems = [SourceProblem(f"{path}: {key_with_line(lines, fault.place)}", str(fault)) for fault in reading.faults]
+    warnings = tuple(SourceProblem(f"{path}: {key_with_line(lines, place)}", reason) for place, reason in reading.warnings)
     wrong = frozenset(fault.key for fault in reading.faults)
-    return FileReading(reading.vips, tuple(problems), wrong, lacks_files=not all(complete.values()), named=named)
+    return FileReading(
+        reading.vips, tuple(problems), wrong, lacks_files=not all(complete.values()), named=named, warnings=warnings
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +143,7 @@ class _Content:
     ever_good: bool = False
     missing_since: float | None = None
     named: Mapping[VIPKey, NamesOfVIP] = field(default_factory=dict)
+    warnings: tuple[SourceProblem, ...] = ()
 
     @property
     def unknown(self) -> frozenset[VIPKey | None]:
@@ -165,6 +171,33 @@ class _Scan:
     """The merged state; None if unchanged."""
     directory: tuple[int, ...] = ()
     """The device and inode of the directory."""
+
+
+class _Requests:
+    """Lets other tasks ask for a scan, and wait for one that has begun after they asked."""
+
+    def __init__(self) -> None:
+        self.pause = trio.CancelScope()
+        self._next: trio.Event | None = None
+        self._begun: list[trio.Event] = []
+
+    async def ask(self) -> None:
+        self._next = self._next or trio.Event()
+        self.pause.cancel()
+        await self._next.wait()
+
+    def begin(self) -> bool:
+        """Return whether this scan was asked for."""
+        self.pause = trio.CancelScope()
+        if self._next is None:
+            return False
+        self._begun.append(self._next)
+        self._next = None
+        return True
+
+    def answer(self) -> None:
+        while self._begun:
+            self._begun.pop().set()
 
 
 class FileSource:
@@ -201,6 +234,7 @@ class FileSource:
         self._suffixes = frozenset(suffixes)
         self._contents: Mapping[str, _Content] = {}  # survives reopening the source
         self._last_directory: tuple[int, ...] = ()
+        self._requests = _Requests()
         self.name_context = NameContext(str(self.path))
         """Internal. A node puts its own addresses and its saved ones here."""
 
@@ -225,6 +259,8 @@ class FileSource:
             with DirectoryWatch(directory) as watch:
                 while directory == self._directory():
                     wait = _UNWATCHED_SECONDS
+                    if self._requests.begin():  # a network file system may show old times until a file is opened
+                        changes.names.update(Path(path).name for path in self._contents)
                     try:
                         watch.renew()
                         scan = partial(self._scan, directory, self._contents, changes, trio.current_time(), again=published)
@@ -240,7 +276,11 @@ class FileSource:
                     counters["watched"] = int(not watch.unwatched)
                     if watch.unwatched:
                         wait = min(wait, _UNWATCHED_SECONDS)
-                    changes = await watch.wait(wait)
+                    if wait > _SETTLE_SECONDS:  # otherwise a file is still to be read
+                        self._requests.answer()
+                    changes = Changes(everything=True, names=set(), whole=set())
+                    with self._requests.pause:
+                        changes = await watch.wait(wait)
                     counters["overflows"] += watch.overflows - overflows
                     overflows = watch.overflows
                 changes.everything = True
@@ -386,7 +426,9 @@ class FileSource:
             stamp, digest = (), b""
         kept = {vip.key for vip in vips}.difference(vip.key for vip in reading.vips)
         named = {key: old.named[key] for key in kept & old.named.keys()} | dict(reading.named)
-        return _Content(stamp, digest, vips, reading.problems, reading.wrong, ever_good=True, named=named)
+        return _Content(
+            stamp, digest, vips, reading.problems, reading.wrong, ever_good=True, named=named, warnings=reading.warnings
+        )
 
 
 class _UnsettledError(Exception):
@@ -431,7 +473,8 @@ def _merge(contents: Mapping[str, _Content]) -> SourceState:
         problems += content.problems
         unknown |= content.unknown
     described = ((path, vip) for path, content in contents.items() for vip in content.vips)
-    return SourceState.of_places(described, problems, unknown)
+    warnings = tuple(warning for content in contents.values() for warning in content.warnings)
+    return replace(SourceState.of_places(described, problems, unknown), warnings=warnings)
 
 
 def _named(contents: Mapping[str, _Content]) -> dict[VIPKey, NamesOfVIP]:
@@ -440,6 +483,23 @@ def _named(contents: Mapping[str, _Content]) -> dict[VIPKey, NamesOfVIP]:
         return {}
     first = {vip.key: content for content in reversed(list(contents.values())) for vip in content.vips}
     return {key: content.named[key] for key, content in first.items() if key in content.named}
+
+
+def paths_read(source: FileSource) -> list[str]:
+    """Internal. The files that a source has read, after their directory if it lists one."""
+    files = [path for path, content in source._contents.items() if content.digest or content.vips]  # noqa: SLF001
+    return list(dict.fromkeys([str(source.path), *files]))
+
+
+async def read_again(source: FileSource) -> bool:
+    """Internal. Make an open source read its files now, and return whether they have changed. The caller sets the deadline."""
+
+    def meaning() -> object:
+        return {path: (one.vips, one.named, one.problems, one.error) for path, one in source._contents.items()}  # noqa: SLF001
+
+    before = meaning()
+    await source._requests.ask()  # noqa: SLF001
+    return meaning() != before
 
 
 def from_spec(spec: SourceSpec) -> FileSource:

@@ -73,9 +73,10 @@ def _vip(key: VIPKey, service: Service, rows: list[Destination]) -> VIP:
     methods = {row.forward for row in rows}
     if len(methods) > 1:
         raise InvalidVIPError("its destinations use different forwarding methods; a VIP has only one (-m, -g or -i)")
+    has_usable = any(row.family == service.key.family for row in rows)
     for row in rows:
-        if row.family != service.key.family and row.forward is not ForwardingMethod.TUNNEL:
-            raise InvalidVIPError(f"{row} is in another address family than its service, which needs a tunnel (-i)")
+        if row.family != service.key.family and (row.forward is not ForwardingMethod.TUNNEL or not has_usable):
+            raise InvalidVIPError(f"{row} is in another address family than its service, which VIPs do not support")
         if row.upper_threshold or row.lower_threshold:
             raise InvalidVIPError(f"{row} has thresholds (-x, -y), which backends do not support")
         if row.tunnel not in {None, Tunnel()}:

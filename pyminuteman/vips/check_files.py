@@ -38,17 +38,22 @@ def require_files(check: HealthCheck) -> None:
             raise InvalidHealthCheck("ca_file", f"{check.ca_file!r} cannot be loaded: {error.strerror}") from None
 
 
-def closed_to_service(checks: Iterable[HealthCheck | None]) -> Iterator[str]:
-    """Warnings about files that the service's user cannot use, even if the caller can. Access control lists are not read."""
+def closed_to_service(checks: Iterable[HealthCheck | None], files: Iterable[str] = ()) -> Iterator[str]:
+    """Warnings about files that the service's user cannot use, even if the caller can. Access control lists are not read.
+
+    ``files`` are those that it must read besides the files of the checks.
+    """
     try:
         user = pwd.getpwnam(SERVICE_USER)
     except KeyError:  # the daemon then runs as whoever starts it
         return
     groups = os.getgrouplist(user.pw_name, user.pw_gid)
+    needs = [(file, "read", os.R_OK) for file in files]
     for check in dict.fromkeys(filter(None, checks)):
-        for file, verb, right in (("".join(check.command[:1]), "run", os.X_OK), (check.ca_file, "read", os.R_OK)):
-            if file and (obstacle := _obstacle(file, right, user.pw_uid, groups)):
-                yield f"the service runs as the user {user.pw_name}, who cannot {verb} {file!r}: {obstacle}"
+        needs += [("".join(check.command[:1]), "run", os.X_OK), (check.ca_file, "read", os.R_OK)]
+    for file, verb, right in needs:
+        if file and (obstacle := _obstacle(file, right, user.pw_uid, groups)):
+            yield f"the service runs as the user {user.pw_name}, who cannot {verb} {file!r}: {obstacle}"
 
 
 def _obstacle(file: str, right: int, uid: int, groups: list[int]) -> str:

@@ -50,3 +50,12 @@ def test_the_daemon_names_its_own_user(script, monkeypatch):
 def test_check_config_judges_the_checks_of_vip_files(script, tmp_path, capsys):
     (tmp_path / "v.toml").write_text(f'[[vip]]\nname = "web"\nport = 80\ncheck = "exec:{script}"')
     assert "who cannot run" in warnings(tmp_path, capsys, f'[[source]]\nname = "files"\nplace = "file:{tmp_path}/v.toml"')
+
+
+def test_check_config_names_a_vip_file_that_the_service_cannot_read(script, tmp_path, capsys):
+    file = script.rename(script.with_name("web.toml"))
+    file.write_text("# no VIPs")
+    text = f'[[source]]\nname = "files"\nplace = "file:{file.parent}"'
+    assert f"who cannot read '{file}'" in warnings(tmp_path, capsys, text)
+    file.chmod(0o644)
+    assert "cannot read" not in warnings(tmp_path, capsys, text)

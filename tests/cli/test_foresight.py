@@ -98,3 +98,23 @@ def test_a_missing_program_of_a_check_is_reported_wherever_it_is_named(tmp_path)
     said = subprocess.run(command, capture_output=True, text=True, check=False).stderr
     for key, program in (("health.check", "node"), ("source[0].health.check", "source"), ("line 4 (vip[0].check)", "vip")):
         assert f"{key}: command '/no/{program}' is not an executable program" in said
+
+
+@pytest.mark.parametrize(
+    ("draft", "code", "words"),
+    [
+        (VIP.format("11.0.0.1", "10.0.0.5"), 0, "all is well"),
+        (VIP.format("192.18.16.1", "10.0.0.5"), 78, "ipvs.managed"),
+        ('[[vip]]\nlisten = "tcp://11.0.0.1:80"\nforward = "tunnel"\nbackend = ["10.0.0.5", "fd00::5"]', 78, "families"),
+        ('[[vip]]\nname = "web"\nport = 80\nbackend = "fd00::5:8080"', 0, "1 warning"),
+        ("[[vip", 78, "the draft has mistakes"),
+        (None, 78, "no such file"),
+    ],
+    ids=["valid", "policy", "tunnel", "warning", "syntax", "missing"],
+)
+def test_a_draft_is_judged_instead_of_the_files(tmp_path, draft, code, words):
+    path = tmp_path / "vips.toml.new"
+    if draft is not None:
+        path.write_text(draft)
+    done = check(tmp_path, "broken", code=code, words=["--draft", path])
+    assert words in done.stdout + done.stderr

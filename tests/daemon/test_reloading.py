@@ -553,3 +553,17 @@ async def test_a_source_whose_code_cannot_be_loaded_fails_only_the_reload(
             await one.reload()
         assert str(error) in dict(one.reloading.problems())["reload"]
         assert [runner.name for runner in one.node.runners] == ["files"]
+
+
+@pytest.mark.trio
+async def test_a_reload_reads_the_target_of_a_link(files: Files) -> None:
+    link, target = files.directory / "linked/web.toml", files.directory / "files.toml"
+    link.parent.mkdir()
+    link.symlink_to(target)
+    files.source("files", place=f"file:{link.parent}")
+    async with bench(files) as one:
+        await until_async(lambda: one.weights() == ALL)
+        files.vips("files", WEB, 8081)
+        assert (await one.reload()).changes == ("source files: its files have changed",)
+        await until_async(lambda: one.weights() == {"11.0.0.1:80 8081": 1})
+        assert not (await one.reload()).changes

@@ -58,6 +58,12 @@ def test_each_address_of_the_family_is_a_backend_and_the_own_name_is_this_host(v
     assert addresses(state_of("a", "me", vip=vip)) == expected
 
 
+def test_with_both_families_in_listen_a_name_needs_only_one():
+    both = {"listen": ["tcp://11.0.0.1:80", "tcp://[fd11::1]:80"]}
+    assert not state_of("b", "six", vip=both).problems
+    assert "has no address" in state_of("b", vip=both).problems[0].reason
+
+
 def test_the_settings_of_a_name_apply_unless_its_address_is_listed_too():
     state = state_of({"address": "a", "weight": 3, "backup": True}, "10.9.0.2")
     assert state.vips[0].backends == (Backend("10.9.0.1", 80, 3, backup=True), Backend("10.9.0.2", 80))

@@ -167,7 +167,11 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
         ({**WEB, "backend": [{**BACKEND, "port": 0}]}, "backend[0].port", "from 1 to 65535"),
         ({**WEB, "backend": [{"address": "db1"}]}, "backend[0].address", "'db1' is not an IP address"),
         ({**WEB, "backend": [{"address": "224.0.0.1"}]}, "backend[0].address", "is not a unicast address"),
-        ({**WEB, "backend": [{"address": "fd00::5"}]}, "backend[0].address", "different address families, which needs forward"),
+        (
+            {**WEB, "backend": [{"address": "fd00::5"}]},
+            "backend[0].address",
+            "different address families: use the backend's IPv4",
+        ),
         ({**WEB, "forward": "route", "backend": [BACKEND]}, "backend[0].port", "forward = 'route' cannot change the port"),
         ({**WEB, "backend": [BACKEND, BACKEND]}, "backend[1]", "tcp://11.0.0.1:80 has backend 10.0.0.5:8080 twice"),
         (

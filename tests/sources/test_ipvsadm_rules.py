@@ -29,6 +29,7 @@ def test_rules_become_vips() -> None:
         -A -t 11.0.0.2:25 -s wlc
         -A -t 11.0.0.3:26 -s wlc
         -a -t 11.0.0.3:26 -r [fd00::5]:26 -i
+        -a -t 11.0.0.3:26 -r 10.0.0.5:26 -i
     """
     settings = VIPSettings("mh", ServiceFlags.MH_PORT, Persistence(300, "255.255.255.0"))
     made = read_rules(text, PATH)
@@ -41,7 +42,11 @@ def test_rules_become_vips() -> None:
             VIPSettings("rr", ServiceFlags.ONE_PACKET, forward=ForwardingMethod.ROUTE),
         ),
         VIP(VIPKey.tcp("11.0.0.2", 25), (), VIPSettings()),
-        VIP(VIPKey.tcp("11.0.0.3", 26), (Backend("fd00::5", 26),), VIPSettings(forward=ForwardingMethod.TUNNEL)),
+        VIP(
+            VIPKey.tcp("11.0.0.3", 26),
+            (Backend("10.0.0.5", 26), Backend("fd00::5", 26)),
+            VIPSettings(forward=ForwardingMethod.TUNNEL),
+        ),
     }
     assert list(made.vips) == sorted(made.vips, key=lambda vip: vip.key.sort_key)
 

@@ -10,6 +10,8 @@ import trio
 
 from pyminuteman.sources import address_cache
 from pyminuteman.sources.address_cache import Answer, HostAddresses
+from pyminuteman.sources.name_changes import NameChanges
+from tests.sources.support import Resolver
 from tests.support.virtual_time import on_virtual_clock, running
 
 
@@ -87,3 +89,45 @@ async def test_a_family_whose_query_fails_keeps_its_addresses(monkeypatch: pytes
         await hosts.look_up(["db"])
         await trio.sleep(30)
     assert hosts.answer("db").addresses == kept
+
+
+@on_virtual_clock
+async def test_a_name_is_followed_within_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
+    hosts, resolver = HostAddresses(), Resolver(monkeypatch, {})
+    hosts.want(["db", "silent"])
+    async with running(lambda: hosts.keep_fresh(list)):
+        for number in range(1, 20):
+            resolver.names["db"] = [f"10.0.0.{number}"]
+            await trio.sleep(5.7)
+            assert hosts.answer("db").addresses == (f"10.0.0.{number}",)
+
+
+@on_virtual_clock
+async def test_many_names_take_turns_and_a_new_one_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    names = {f"n{number}": ["10.0.0.1"] * (number % 2) for number in range(1000)}
+    hosts, resolver = HostAddresses(), Resolver(monkeypatch, names)
+    hosts.want(names)
+    async with running(lambda: hosts.keep_fresh(list)):
+        await trio.sleep(10)
+        resolver.asked.clear()
+        await trio.sleep(22)
+        assert set(resolver.asked) == set(names)
+        assert len(resolver.asked) <= 22 * 50 + 1
+        hosts.want([*names, "new"])
+        await trio.sleep(0.2)
+        assert "new" in resolver.asked
+
+
+def test_rotating_answers_neither_flood_the_log_nor_hide_another_name() -> None:
+    changes = NameChanges()
+    lines = [line for at in range(100) for line in changes.lines({"pool": (f"10.0.0.{at}",), "db": ("10.1.0.1",)}, at * 5)]
+    assert ["changes often" in line for line in lines] == [False] * 4 + [True]
+    moved = {"pool": ("10.0.0.99",), "db": ("10.1.0.2",)}
+    assert changes.lines(moved, 600) == ["the host name db has changed from 10.1.0.1 to 10.1.0.2"]
+    assert changes.lines(moved, 3600) == ["the host name pool has changed from 10.0.0.5 to 10.0.0.99"]
+
+
+def test_many_changing_names_do_not_flood_the_log() -> None:
+    changes = NameChanges()
+    lines = [line for at in range(3) for line in changes.lines({f"n{n}": (f"10.0.0.{at}",) for n in range(1000)}, at)]
+    assert (len(lines), "no more are logged" in lines[-1]) == (200, True)

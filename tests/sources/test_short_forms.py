@@ -97,3 +97,54 @@ def test_a_small_document_cannot_grow_without_limit():
     entry = {"listen": [f"tcp://11.0.0.1:{port}" for port in range(1, 2000)], "backend": ["10.0.0.5"] * 1000}
     with pytest.raises(SourceError, match="repeat more than"):
         document.entries_of(entry)
+
+
+def entry(listen, backend, **more):
+    return read_document({"vip": [{"listen": listen, "backend": backend, **more}]}, lambda _check: None)
+
+
+@pytest.mark.parametrize("host", ["10.0.0.5", "db"])
+def test_one_string_and_a_port_in_the_address(host):
+    long = entry(PORTS, [{"address": host, "port": 81}])
+    assert not long.faults
+    for backend in (f"{host}:81", [{"address": f"{host}:81"}], [{"address": f"{host}:81", "port": 81}]):
+        assert entry(PORTS, backend) == long
+
+
+def test_each_vip_takes_the_backends_of_its_family():
+    both, backends = [PORTS[0], "tcp://[fd11::1]:80"], ["10.0.0.5", {"address": "[fd00::5]:81"}]
+    assert [vip.backends for vip in entry(both, backends).vips] == [(Backend("10.0.0.5", 80),), (Backend("fd00::5", 81),)]
+    assert [fault.place for fault in entry(both, [*backends, 7]).faults] == [("vip", 0, "backend", 2)] * 2
+
+
+def test_a_tunnel_needs_a_backend_of_its_own_family():
+    assert "use the backend's IPv4 address" in entry(PORTS, "fd00::5", forward="tunnel").faults[0].reason
+    assert not entry(PORTS, ["fd00::5", "10.0.0.5"], forward="tunnel").faults
+
+
+@pytest.mark.parametrize(
+    ("listen", "backend", "words"),
+    [
+        ("tcp://11.0.0.1:80,443", [], '["tcp://11.0.0.1:80", ...]'),
+        ("tcp://[fd11::1]:80-82", [], "one item for each port"),
+        (PORTS, "web..lan:80", "neither a host name"),
+        (PORTS, [{"address": "db:81", "port": 82}], "remove one of them"),
+    ],
+)
+def test_the_advice_fits_the_mistake(listen, backend, words):
+    assert words in entry(listen, backend).faults[0].reason
+
+
+@pytest.mark.parametrize(
+    ("backends", "words"),
+    [
+        (["[fd00::5]:80", "db:8443"], ["also sends connections to port 8443"]),
+        (["fd00::5:8080", {"address": "fd00::5:80"}], ['"[fd00::5]:8080"', '"[fd00::5]:80"']),
+        (["[fd00::5]:80", "[fd00::5]:81"], []),
+        (["[fd00::5:8080]", "fd00::8080", "fd00::1:5", {"address": "fd00::5:80", "port": 81}], []),
+    ],
+)
+def test_what_is_hardly_meant_stays_valid_with_a_warning(backends, words):
+    reading = entry(["tcp://[fd11::1]:80", "tcp://[fd11::1]:8443"], backends)
+    assert len(reading.vips) == 2
+    assert all(word in text for word, (_, text) in zip(words, reading.warnings, strict=True))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 from pyminuteman._system.local_addresses import address_towards, is_own
 from pyminuteman.addresses import WILDCARDS, Endpoint
@@ -37,11 +38,13 @@ def host_remarks(config: Configuration) -> Iterator[Remark]:
         yield Remark("minuteman run", str(error))
 
 
-def file_remarks(config: Configuration) -> tuple[list[Remark], list[Remark]]:
-    """The mistakes in the VIP files, and warnings about them."""
+def file_remarks(config: Configuration, draft: Path | None = None) -> tuple[list[Remark], list[Remark]]:
+    """The mistakes in the VIP files, or else in a draft of one, and warnings about them."""
     local_kinds = {source.kind for source in config.sources if kind_of(source.kind).is_path}
-    if not local_kinds:
+    if not local_kinds and draft is None:
         return [], []
-    from pyminuteman.node.rehearsal import rehearse  # noqa: PLC0415 - slow to import
+    from pyminuteman.node.rehearsal import rehearse, rehearse_draft  # noqa: PLC0415 - slow to import
 
+    if draft is not None:
+        return rehearse_draft(config, draft)
     return rehearse(config, local_kinds)

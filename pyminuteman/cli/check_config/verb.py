@@ -17,11 +17,16 @@ from pyminuteman.config.description import describe
 from pyminuteman.config.load import all_remarks
 
 
-@click.command("check-config", epilog=examples("minuteman check-config --config new.toml"))
+@click.command(
+    "check-config", epilog=examples("minuteman check-config --config new.toml", "minuteman check-config --draft web.toml.new")
+)
 @config_file
 @settings
+@click.option(
+    "--draft", type=click.Path(path_type=Path), metavar="FILE", help="Check this VIP file instead of those that are in place."
+)
 @output("text", "json")
-def check_config_command(path: Path, overrides: dict[str, str], form: str) -> int:
+def check_config_command(path: Path, overrides: dict[str, str], form: str, draft: Path | None = None) -> int:
     """Check the daemon's configuration.
 
     It also checks the VIP files, and exits with 78 if one has a mistake, such as an address that the policy refuses. The daemon
@@ -31,7 +36,7 @@ def check_config_command(path: Path, overrides: dict[str, str], form: str) -> in
     With -o json, it prints the whole configuration, including defaults and without secrets.
     """
     config = load(path, overrides)
-    mistakes, warnings = file_remarks(config)
+    mistakes, warnings = file_remarks(config, draft)
     remarks = (*all_remarks(config), *host_remarks(config), *warnings, *mistakes)
     code = exit_codes.CONFIGURATION if mistakes else exit_codes.OK
     if form == "json":
@@ -42,7 +47,7 @@ def check_config_command(path: Path, overrides: dict[str, str], form: str) -> in
     sources = ", ".join(source.name for source in config.sources) or "none"
     verdict = f"valid, with {counted(len(remarks), 'warning')}" if remarks else "all is well"
     if mistakes:
-        verdict = "valid, but its VIP files have mistakes"
+        verdict = "valid, but its VIP files have mistakes" if draft is None else "valid, but the draft has mistakes"
     out(
         f"{clean(str(path))}: {verdict} (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; "
         f"sources: {sources})"

@@ -30,6 +30,7 @@ def show_command(*, factories: tuple[Callable[[], Source], ...], timeout: float,
     """
     source_set = SourceSet(factories, own_addresses=addresses)
     trio.run(first_states, source_set, timeout)
+    err(f"warning: {warning}" for latest in source_set.states if latest is not None for warning in latest.warnings)
     table = DesiredTable(own_addresses=addresses)
     table.replace(source_set.claims())
     code = exit_codes.OK if source_set.is_valid else exit_codes.PARTIAL

@@ -132,6 +132,7 @@ class SourceRunner:
             async for state in states:
                 if self.is_file:
                     log_problems(self.name, () if self.last is None else self.last.problems, state.problems)
+                    log_problems(self.name, () if self.last is None else self.last.warnings, state.warnings)
                 self.last = self.recognise(self._with_last_good(state))
                 if self.source.status.reason == _RAISED:
                     self.source.status.good(trio.current_time())
