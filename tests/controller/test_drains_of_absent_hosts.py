@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from pyminuteman.vips.model import BackendKey
 from tests.controller.kernel_rig import WEB, vip
 from tests.controller.test_cluster_behaviour import ANN, all_have
 from tests.controller.test_departures import forget, hosts, restarted
-from tests.controller.test_owners import DRAINED, IN_USE, SECOND, TWO, has, two_hosts
+from tests.controller.test_owners import DRAINED, IN_USE, SECOND, SITE, TWO, has, two_hosts
 from tests.controller.virtual_cluster import Node
 from tests.support.virtual_time import on_virtual_clock
 
@@ -111,12 +112,20 @@ async def test_an_address_stays_out_with_its_host_until_it_answers_without_it(en
         assert not one.kernel.weights(WEB).get(72), "its host still runs"
         cluster.silent.add(2)
         if end == "death":
+            one.source.push([replace(SITE, backends=SITE.backends[:1])])
             await trio.sleep(30)
-            assert one.kernel.weights(WEB) == DRAINED, "only the cluster's network may have failed"
+            assert not one.kernel.weights(WEB).get(72), "only the cluster's network may have failed"
+            one.source.push([SITE])
             cluster.silent.add(72)
             await trio.sleep(3)
             cluster.silent.remove(72)
-        await all_have([one], IN_USE, seconds=15 if is_drained else 7)
+        if is_drained:
+            await trio.sleep(30)
+            assert not one.kernel.weights(WEB).get(72), "the cluster's network may start late, and the VIP has another backend"
+            one.source.push([replace(SITE, backends=SITE.backends[:1])])
+            await all_have([one], {72: 1}, seconds=15)
+            one.source.push([SITE])
+        await all_have([one], IN_USE, seconds=7)
         await all_have([await cluster.start()], IN_USE)
         cluster.silent.clear()
         back = await restarted(cluster, two)

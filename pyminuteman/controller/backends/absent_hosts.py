@@ -3,6 +3,7 @@
 1. A kernel goes on balancing without its daemon. So a drain waits for such a node until its host is believed to be dead.
 2. A listed address that answers while its host is off has moved to another machine.
 3. A host may have lost only the cluster's network. So it counts as off only if it has said so, or the address fell silent too.
+4. A host whose cluster network starts late looks the same. So a drained one loses only an address that a VIP depends on.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.backends.records import DEAD_SECONDS
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.membership import Member, MemberStatus, Record
+from pyminuteman.vips.model import VIP
 
 _PROBED_AHEAD_MAX: Final = 16
 """So many hosts are probed before there is a drain, so that a deploy need not wait for the proof of an old death."""
@@ -65,5 +67,16 @@ class AbsentHosts:
                 continue
             if not has_said_so and address not in self._interrupted:
                 continue
+            if record.id in drained and not self._is_only_address_of_a_vip(address):
+                continue
             if min(own.checked_at, other.checked_at) - max(own.since, other.since) >= needed_seconds:
                 yield address
+
+    def _is_only_address_of_a_vip(self, address: str) -> bool:
+        vips = (vip for vip, _ in self._states.table.backends_on(address))
+        return any(_main_addresses(vip, is_ipv6=":" in address) == {address} for vip in vips)
+
+
+def _main_addresses(vip: VIP, *, is_ipv6: bool) -> set[str]:
+    of_family = (backend for backend in vip.backends if (":" in backend.agent) == is_ipv6)
+    return {backend.agent for backend in of_family if not backend.backup}
