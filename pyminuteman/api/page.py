@@ -219,7 +219,7 @@ def _table_problems(kernel: schema.Kernel) -> str:
 
 _VALUES: Final[Mapping[type, Mapping[str, Callable[[Any], object]]]] = {
     schema.Backend: {
-        "address": _endpoint,
+        "address": lambda row: f"{_endpoint(row)} ({row.name})" if row.name else _endpoint(row),
         "reason": why,
         "connections": lambda row: "-" if row.connections is None else row.connections.active,
     },

@@ -29,7 +29,7 @@ Id = Annotated[str, described(pattern="^[0-9a-f]{32}$")]
 Label = Annotated[str, described("A node's display name: its name, plus the first digits of its id if the name is not unique.")]
 MemberState = Annotated[str, described(enum=["alive", "suspect", "down", "left", "unheard"])]
 Cause = Annotated[str, described("Machine-readable reason, as in events and metrics; more values may be added.")]
-BackendText = Annotated[str, described("Address and port.", examples=["10.0.0.5:8080", "[fd00::5]:8080"])]
+BackendText = Annotated[str, described("Address or host name, and port.", examples=["10.0.0.5:8080", "[fd00::5]:8080"])]
 VIPText = Annotated[str, described("The VIP that this applies to; null for all VIPs.", examples=["tcp://198.18.0.1:80"])]
 
 
@@ -404,6 +404,7 @@ class Backend(Struct, kw_only=True):
         ),
     ] = field(default_factory=list)
     checked: Annotated[bool, described("Whether any node runs a health check on it for this VIP.")] = True
+    name: Annotated[str, described("The host name by which a VIP file lists it. Empty if it has none.")] = ""
 
 
 class BackendCounts(Struct):

@@ -8,18 +8,19 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate
-from pyminuteman.addresses import NodeId, parse_endpoint
+from pyminuteman.addresses import NodeId
 from pyminuteman.api.traffic_views import service_text
 from pyminuteman.controller.node_api import NoSuchThing
 from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus, Record
-from pyminuteman.vips.model import BackendKey, InvalidVIPError, VIPKey
-from pyminuteman.vips.resolution import BackendTarget
+from pyminuteman.vips.host_names import keys_of, parse_backend
+from pyminuteman.vips.model import Backend, InvalidVIPError, VIPKey
+from pyminuteman.vips.resolution import BackendTarget, Resolution
 
 _TEXT_MAX: Final = 500
 _REASON_MAX: Final = 500
-_BACKEND_HINT: Final = "for example 10.0.0.5:8080 or [fd00::5]:8080"
+_BACKEND_HINT: Final = "for example 10.0.0.5:8080, [fd00::5]:8080 or web1:8080"
 _CONTROL_CHARACTERS: Final = re.compile("[\0-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 """Not allowed in reasons, which are printed on terminals."""
 
@@ -76,26 +77,27 @@ def _find_among(text: str, observation: Observation, groups: Sequence[Sequence[R
 
 
 def find_backend(text: str, vip_text: str, observation: Observation) -> BackendTarget:
-    """Find a backend by address and port, behind one VIP or, if ``vip_text`` is empty, behind all."""
+    """Find a backend by address or host name, and port, behind one VIP or, if ``vip_text`` is empty, behind all."""
     try:
-        address, port = parse_endpoint(text)
+        backend = parse_backend(text)
     except ValueError as error:
         raise BadTarget(400, "bad_request", str(error), _BACKEND_HINT) from None
-    if not port:
-        raise BadTarget(400, "bad_request", f"{_short(text)} has no port", _BACKEND_HINT)
-    backend = BackendKey(address, port)
     vip = find_vip(vip_text, observation) if vip_text else None
-    behind = [
-        key
-        for key, resolution in observation.desired.resolutions.items()
-        if any(b.key == backend for b in resolution.vip.backends)
-    ]
-    missing = vip not in behind if vip is not None else not behind
+    missing = not places_of(observation, (vip, backend))
     # An override can be removed even after its backend has gone.
     if missing and (vip, backend) not in (observation.backend_drains.keys() | observation.weights.keys()):
         where = "any VIP" if vip is None else str(vip)
         raise BadTarget(404, "no_such_backend", f"there is no backend {backend} behind {where}", "see /v1/backends")
     return vip, backend
+
+
+def places_of(observation: Observation, target: BackendTarget) -> list[tuple[Resolution, Backend]]:
+    """A backend behind each of the VIPs that are meant. A host name means the backends at all of its addresses."""
+    only, called = target
+    resolutions = observation.desired.resolutions
+    keys = keys_of(called, (resolution.vip for resolution in resolutions.values()))
+    meant = (resolution for vip, resolution in resolutions.items() if only in {None, vip})
+    return [(resolution, backend) for resolution in meant for backend in resolution.vip.backends if backend.key in keys]
 
 
 def find_target(node: str, backend: str, vip: str, observation: Observation) -> OverrideTarget:

@@ -11,7 +11,7 @@ from pyminuteman.api.structs import Struct
 from pyminuteman.api.views import lazy_list, mark_view
 from pyminuteman.api.vip_state import vip_state
 from pyminuteman.controller.members.names import Names
-from pyminuteman.controller.operators.overrides import Override
+from pyminuteman.controller.operators.overrides import Override, by_address
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.health.monitor import Health
@@ -19,6 +19,7 @@ from pyminuteman.ipvs import Destination, Protocol, ServiceKey
 from pyminuteman.ipvs.statistics import Connections
 from pyminuteman.membership import Record
 from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.host_names import keys_of
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal
@@ -101,6 +102,11 @@ class _ViewBuilder:
         self.claims: dict[VIPKey, list[Claim]] = {}
         for claim in observation.judgement.accepted:
             self.claims.setdefault(claim.vip.key, []).append(claim)
+        self.drains = by_address(observation.backend_drains, self.keys_of)
+        self.weights = by_address(observation.weights, self.keys_of)
+
+    def keys_of(self, called: BackendKey) -> set[BackendKey]:
+        return keys_of(called, (resolution.vip for resolution in self.observation.desired.resolutions.values()))
 
     def vip(self, key: VIPKey, resolution: Resolution) -> schema.VIP:
         claims = self.claims.get(key, [])
@@ -182,12 +188,8 @@ class _ViewBuilder:
         left_out = exclusion is not None and not exclusion.held
         if left_out:  # a row at this address belongs to a duplicate backend
             row = None
-        drain = (
-            observation.backend_drains.get((vip, key))
-            or observation.backend_drains.get((None, key))
-            or self.host_drain(backend)
-        )
-        mark = observation.weights.get((vip, key)) or observation.weights.get((None, key))
+        drain = self.drains.get((vip, key)) or self.drains.get((None, key)) or self.host_drain(backend)
+        mark = self.weights.get((vip, key)) or self.weights.get((None, key))
         service = None if row is None else row[0]
         connections = None if service is None else kernel.connections.get((service, where))
         # A backend that is out has no kernel row, but its failed connections still matter.
@@ -223,6 +225,7 @@ class _ViewBuilder:
             slow_start_percent=kernel.slow_starts.get(key),
             listed_only_by=listed_only_by,
             checked=is_checked(observation, vip, backend, self.claims.get(vip, ())),
+            name=backend.name,
         )
 
     def detail(self, exclusion: Exclusion | None) -> str:

@@ -128,8 +128,20 @@ def _backend_row(backend: Plain, now: datetime) -> tuple[str, ...]:
         weight += f" (of {backend['weight']})"
     connections = backend["connections"]
     open_ = "" if connections is None else f"{connections['active']}+{connections['inactive']} connections"
-    place = format_endpoint(backend["address"], backend["port"])
+    place = backend_title(backend)
     return f"-> {place}", backend["node"] or backend["agent"] or "-", state_word(backend), weight, open_, why_out(backend, now)
+
+
+def backend_title(backend: Plain) -> str:
+    """``10.0.0.5:8080``, or ``10.0.0.5:8080 (web1)`` if it has a host name."""
+    place = format_endpoint(backend["address"], backend["port"])
+    return f"{place} ({backend['name']})" if backend.get("name") else place
+
+
+def names_of_backend(backend: Plain) -> set[str]:
+    """The texts that select a backend on the command line."""
+    hosts = backend["address"], backend.get("name")  # an earlier daemon sends no name
+    return {format_endpoint(host, backend["port"]) for host in hosts if host}
 
 
 def state_word(backend: Plain) -> str:

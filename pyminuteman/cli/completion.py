@@ -12,8 +12,6 @@ from typing import Any, Final
 
 import click
 
-from pyminuteman.addresses import format_endpoint
-
 _SECONDS: Final = 0.5
 _PLAIN: Final = re.compile(r"[\w@%+=:,./\[\]-]+")
 
@@ -37,8 +35,10 @@ def vip(ctx: click.Context, _parameter: click.Parameter, incomplete: str) -> lis
 
 def backend(ctx: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
     """Complete the backends of all VIPs."""
+    from pyminuteman.cli.backends import names_of_backend  # noqa: PLC0415 - circular import
+
     rows = (row for entry in _fetch(ctx, "/v1/backends", "vips") for row in entry["backends"])
-    return _matching([format_endpoint(row["address"], row["port"]) for row in rows], incomplete)
+    return _matching([name for row in rows for name in names_of_backend(row)], incomplete)
 
 
 def _matching(words: list[str], incomplete: str) -> list[str]:

@@ -40,9 +40,9 @@ from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.intentions import Intentions
-from pyminuteman.controller.operators import forgotten, leftovers, removals
+from pyminuteman.controller.operators import forgotten, leftovers, overrides, removals
 from pyminuteman.controller.operators.drain_reports import Tables, has_connections
-from pyminuteman.controller.operators.overrides import DRAIN, WEIGHT, Overrides, OverrideTarget, read_overrides
+from pyminuteman.controller.operators.overrides import Overrides, OverrideTarget, stored_overrides
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
@@ -222,10 +222,11 @@ class Controller:
             for address in self._addresses_of(target):
                 yield from self._table.backends_on(address)
             return
-        only, key = target
-        for vip in self._table.placed(key):
+        only, called = target
+        keys = self._table.keys_of(called)
+        for vip in {vip for key in keys for vip in self._table.vips_with(key)}:
             if only in {None, vip} and (resolution := self._builder.state.resolutions.get(vip)) is not None:
-                yield from ((resolution.vip, backend) for backend in resolution.vip.backends if backend.key == key)
+                yield from ((resolution.vip, backend) for backend in resolution.vip.backends if backend.key in keys)
 
     # Reading the store
 
@@ -240,10 +241,10 @@ class Controller:
             self._confirmations = removals.read_confirmations(self._store.shared(removals.CONFIRMED), self._store.me)
         self.orphans.update(changes)
         yield from self._reader.update(changes)
-        if not changes.everything and not any(key.name.startswith((DRAIN, WEIGHT)) for key in changes.shared):
+        if not changes.everything and not any(key.name.startswith(overrides.PREFIXES) for key in changes.shared):
             return None
         before = self.overrides
-        self.overrides = read_overrides({**self._store.shared(DRAIN), **self._store.shared(WEIGHT)})
+        self.overrides = stored_overrides(self._store.shared)
         return before
 
     def _losing(self, owner: NodeId) -> None:
@@ -280,7 +281,7 @@ class Controller:
         members = yield from self._follow_members(now)
         absent = dict.fromkeys(self.orphans.doubted_hosts, HostNews(Gossip.SUSPECTED, GOSSIP_PORT))
         agents, hosts = self._agents, absent | self._hosts | self._unmet_hosts(members) | self.owners.news()
-        operator = self.overrides.adjustments(self._addresses_of)
+        operator = self.overrides.adjustments(self._addresses_of, self._table.keys_of)
         # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
         if self._out_at_start and self.overrides.node_drains.keys() - agents.keys() - self.left_drained():
             operator = replace(operator, drained=operator.drained.union(*self._out_at_start.values()))

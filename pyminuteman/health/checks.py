@@ -146,6 +146,8 @@ class HTTPCheck:
     """Further headers, as names and values. They are never shown."""
     expect: bytes = b""
     """What the first 64 KiB of the answer's body must contain."""
+    backend_name: str = field(default="", repr=False, compare=False)
+    """Internal. The backend's host name, which changes only the advice in a failure."""
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
@@ -162,6 +164,7 @@ class HTTPCheck:
             method: str = "GET",
             headers: tuple[tuple[str, str], ...] = (),
             expect: bytes = b"",
+            backend_name: str = "",
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -193,8 +196,7 @@ class HTTPCheck:
         async with connected(self.address, self.port) as sock:
             stream: trio.abc.Stream = trio.SocketStream(sock)
             if self.tls is not None:
-                name = self.sni or _without_port(self.host) or self.address
-                stream = trio.SSLStream(stream, self.tls, server_hostname=name, https_compatible=True)
+                stream = trio.SSLStream(stream, self.tls, server_hostname=self._server_name(), https_compatible=True)
             answer = bytearray()
             try:
                 await stream.send_all(request.encode("ascii"))
@@ -203,10 +205,29 @@ class HTTPCheck:
                 if self.expect and not await _body_contains(stream, answer, self.expect):
                     raise CheckFailed(f"{where}: the body does not contain {repr(self.expect[:40])[1:]}")
             except trio.BrokenResourceError as error:
-                raise CheckFailed(f"{place}: {error.__cause__ or 'the connection broke'}") from None
+                raise CheckFailed(f"{place}: {self._why_broken(error.__cause__)}") from None
+
+    def _server_name(self) -> str:
+        return self.sni or _without_port(self.host) or self.address
+
+    def _why_broken(self, cause: BaseException | None) -> str:
+        advice = self._name_advice("sni" if self.sni else "host", self._server_name())
+        if advice and isinstance(cause, ssl.SSLCertVerificationError):
+            # Without OpenSSL's codes, so that the advice fits into the reason that other nodes get.
+            return f"certificate verify failed: {cause.verify_message.rstrip('.')}{advice}"
+        if isinstance(cause, ssl.SSLError) and re.search("UNRECOGNIZED_NAME|ALERT", str(cause)):
+            return f"{cause}{advice}"  # a server may end the handshake if it has no certificate for a name (RFC 6066, 3)
+        return str(cause or "the connection broke")
+
+    def _name_advice(self, key: str, asked: str) -> str:
+        if self.backend_name in {"", asked}:
+            return ""
+        return f'; set {key} = "{{name}}" in the check to ask for {self.backend_name}'
 
     def _advice(self, status: int) -> str:
-        """HAProxy lets a redirect pass, so its failure surprises people."""
+        if HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            return self._name_advice("host", _without_port(self.host))
+        # HAProxy lets a redirect pass, so its failure surprises people.
         if status not in _REDIRECTS:
             return ""
         # A short form has no statuses. Files, labels, tags and options all take this table, and HealthCheck takes its keys.

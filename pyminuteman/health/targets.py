@@ -40,7 +40,7 @@ def target_of(
             return Target(Forbidden(reason), policy)
         inside = BackendKey(backend.container_address, backend.port)  # only its address counts
     place = BackendKey((inside or backend).address, check.port or backend.port)
-    made = _check(check, place.address, place.port, protocol, policy)
+    made = _check(check, place, backend.name, protocol, policy)
     return Target(made if place == backend.key else _AtOtherPort(made, place, place.address == backend.agent), policy)
 
 
@@ -58,7 +58,9 @@ def _policy(check: HealthCheck, defaults: CheckPolicy) -> CheckPolicy:
     return CheckPolicy(**values | {key: value for key, value in check.given() if key in values})
 
 
-def _check(check: HealthCheck, address: str, port: int, protocol: Protocol, policy: CheckPolicy) -> Check:
+def _check(check: HealthCheck, place: BackendKey, name: str, protocol: Protocol, policy: CheckPolicy) -> Check:
+    address, port = place.address, place.port
+    host = name or address
     match check.kind:
         case "syn" | "tcp" if not check.send and check.expect is None:
             return TCPCheck(address, port, half_open=check.kind == "syn")
@@ -70,17 +72,19 @@ def _check(check: HealthCheck, address: str, port: int, protocol: Protocol, poli
             return DNSCheck(address, port, check.name, check.type, over_tcp=protocol is Protocol.TCP)
         case "exec":
             program, *words = check.command
-            return CommandCheck([program, *(word.replace("{address}", address).replace("{port}", str(port)) for word in words)])
+            words = [word.replace("{address}", address).replace("{port}", str(port)).replace("{name}", host) for word in words]
+            return CommandCheck([program, *words])
     request = HTTPCheck(
         address=address,
         port=port,
         path=check.path,
-        host=check.host,
+        host=check.host.replace("{name}", f"[{host}]" if ":" in host else host),  # RFC 3986, 3.2.2
         statuses=check.statuses,
         method=check.method,
         headers=check.headers,
         expect=check.expect or b"",
-        sni=check.sni,
+        sni=check.sni.replace("{name}", host),
+        backend_name=name,
     )
     return request if check.kind == "http" else _OverTLS(request, check.ca_file, check.verify)
 

@@ -202,7 +202,8 @@ class Node:
 
         Args:
             node: Name, label or id.
-            backend: Instead of a node, a ``Backend`` or an address and port: ``10.0.0.5:8080``.
+            backend: Instead of a node, a ``Backend``, or a text such as ``10.0.0.5:8080`` or ``web1:8080``. A drain by the
+                host name in a VIP file follows that name to new addresses.
             vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all.
             reason: Shown with the drain on all nodes.
 

@@ -12,7 +12,8 @@ import trio
 from pyminuteman._util.strings import abbreviate
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.targets import BadTarget, MalformedVIP, find_backend, find_target
+from pyminuteman.api.problems.host_names import why_ignored
+from pyminuteman.api.targets import BadTarget, MalformedVIP, find_backend, find_target, places_of
 from pyminuteman.api.vip_views import is_checked
 from pyminuteman.api.waiting import POLL_SECONDS, NotDrained, check_timeout
 from pyminuteman.controller.backends.roles import of_other_vips
@@ -95,16 +96,9 @@ async def until(why_not: Callable[[], Awaitable[str]], seconds: float) -> str | 
     return obstacle
 
 
-def _places(observation: Observation, target: BackendTarget) -> list[tuple[Resolution, Backend]]:
-    """A backend behind each of the VIPs that are meant."""
-    only, key = target
-    meant = (resolution for vip, resolution in observation.desired.resolutions.items() if only in {None, vip})
-    return [(resolution, backend) for resolution in meant for backend in resolution.vip.backends if backend.key == key]
-
-
 async def _why_not_ready(runner: NodeRunner, observation: Observation, backend_text: str, vip_text: str) -> str:
     try:
-        places = _places(observation, find_backend(backend_text, vip_text, observation))
+        places = places_of(observation, find_backend(backend_text, vip_text, observation))
     except MalformedVIP:
         raise
     except BadTarget as error:
@@ -193,7 +187,7 @@ async def _why_not_checked(runner: NodeRunner, observation: Observation, target:
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for resolution, backend in _places(observation, target):
+        for resolution, backend in places_of(observation, target):
             vip = resolution.vip.key
             if (vip, backend.key) in other_roles:
                 continue  # a replica never passes the primary's check, and that check keeps it out
@@ -206,8 +200,10 @@ def _why_not_drained(observation: Observation, target: OverrideTarget, name: str
     progress = observation.drain_progress.get(target)
     if progress is None:
         raise NotDrained(f"{name} is not drained, or its drain was undone; call drain() with the same arguments first")
-    if not isinstance(target, NodeId) and not _places(observation, target):
+    if not isinstance(target, NodeId) and not places_of(observation, target):
         raise NotDrained(f"{name} has been removed, so nodes no longer count its connections; wait before you remove it")
+    if progress.unknown and not isinstance(target, NodeId) and (ignored := why_ignored(observation, target[1])):
+        return ignored
     names = observation.names()
     pending = {"there are connections at": progress.connected, "there is no report from": progress.unknown}
     return "; ".join(f"{what} {abbreviate(sorted(map(names, nodes)), _NAMES_MAX)}" for what, nodes in pending.items() if nodes)

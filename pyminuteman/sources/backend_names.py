@@ -96,7 +96,7 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
     problems: list[SourceProblem] = []
     has_backends = bool(backends) or any(_addresses(vip.key, answer, own) for answer in answers)
     for (name, template), answer in zip(listed.backends, answers, strict=True):
-        found = [replace(template, address=address) for address in _addresses(vip.key, answer, own)]
+        found = [replace(template, address=address, name=name) for address in _addresses(vip.key, answer, own)]
         for backend in found:
             backends.setdefault(backend.key, backend)
         names.append(BackendName(vip.key, name, tuple(backend.key for backend in found), answer.is_pending))

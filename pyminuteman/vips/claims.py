@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pyminuteman.vips.check_document import plain_check
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
@@ -132,7 +132,12 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
             conflicts.append(Conflict(first.vip.key, "settings", first.sort_key, claim.sort_key, differences))
         for backend in claim.vip.backends:
             known, origin = backends.setdefault(backend.key, (backend, claim))
-            if known != backend:
+            if known == backend:
+                continue
+            # Names are no conflict: one copy may give the address, and older nodes publish no names.
+            if backend.name and not known.name:
+                backends[backend.key] = replace(known, name=backend.name), origin
+            if known != replace(backend, name=known.name):
                 differences = _differences(shown_backend(known), shown_backend(backend))
                 conflicts.append(
                     Conflict(first.vip.key, f"backend {backend.key}", origin.sort_key, claim.sort_key, differences)

@@ -161,6 +161,7 @@ class DesiredTable:
         self._on_agent: dict[str, list[tuple[VIP, Backend]]] = {}
         """Results of :meth:`backends_on`, until a VIP changes. Each decision asks again about every silent host."""
         self._by_backend: dict[BackendKey, set[VIPKey]] = {}
+        self._by_host_name: dict[BackendKey, set[tuple[VIPKey, BackendKey]]] = {}
         self._backends: dict[VIPKey, dict[BackendKey, Backend]] = {}
         self._claimants: dict[VIPKey, dict[BackendKey, frozenset[str]]] = {}
         """Both are made on demand, and kept until the VIP's claims change.
@@ -363,6 +364,10 @@ class DesiredTable:
     def vips_with(self, backend: BackendKey) -> Collection[VIPKey]:
         return self._by_backend.get(backend, ())
 
+    def keys_of(self, called: BackendKey) -> set[BackendKey]:
+        """The backends that have this host name and port. Any other key stands for itself."""
+        return {backend for _, backend in self._by_host_name.get(called, ())} or {called}
+
     def placed(self, backend: BackendKey) -> dict[VIPKey, str]:
         """The VIPs that have this backend, each with the backend's host (empty if unspecified)."""
         return {key: self.backend(key, backend).agent for key in self.vips_with(backend)}
@@ -523,12 +528,16 @@ class DesiredTable:
     def _link(self, key: VIPKey, backends: Iterable[Backend]) -> None:
         for backend in backends:
             self._by_backend.setdefault(backend.key, set()).add(key)
+            if named := backend.named_key:
+                self._by_host_name.setdefault(named, set()).add((key, backend.key))
             if backend.agent:
                 self._by_agent.setdefault(backend.agent, set()).add(key)
 
     def _unlink(self, key: VIPKey, backends: Iterable[Backend]) -> None:
         for backend in backends:
             _drop(self._by_backend, backend.key, key)
+            if named := backend.named_key:
+                _drop(self._by_host_name, named, (key, backend.key))
             _drop(self._by_agent, backend.agent, key)
 
     def _relink(self, before: VIP, after: VIP) -> None:
@@ -561,7 +570,7 @@ def _claimants_by_backend(claims: Sequence[Claim]) -> dict[BackendKey, frozenset
     return index
 
 
-def _drop(index: dict[K, set[VIPKey]], at: K, key: VIPKey) -> None:
+def _drop(index: dict[K, set[V]], at: K, key: V) -> None:
     keys = index.get(at)
     if keys is not None:
         keys.discard(key)

@@ -32,6 +32,8 @@ FIELDS_OF_KINDS: Final[Mapping[str, tuple[str, ...]]] = {
 SECRET_FIELDS: Final = frozenset({"path", "headers", "send", "command"})
 _WORD: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}"  # RFC 9110, 5.6.2
 _LABELS: Final = r"(?=.{1,253}$)[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
+_NAME: Final = re.escape("{name}")
+_A_HOST: Final = "a host name, such as www.example.org, or {name} for that of each backend"
 _OWN_HEADERS: Final = frozenset({"host", "connection", "content-length", "transfer-encoding"})
 _LIST_MAX: Final = 64
 
@@ -72,7 +74,10 @@ class HealthCheck:
     """The path and the query. Like ``headers`` and ``send`` it may hold a secret, and is left out of the ``repr``."""
     method: str = "GET"
     host: str = ""
-    """The ``Host`` header. By default it is the backend's address and port."""
+    """The ``Host`` header. By default it is the backend's address and port.
+
+    Here, in ``sni`` and in ``command``, ``{name}`` stands for the backend's host name, or its address if it has none.
+    """
     statuses: frozenset[int] = field(default=STATUSES_OK, repr=False)
     headers: tuple[tuple[str, str], ...] = field(default=(), repr=False)
     sni: str = ""
@@ -220,13 +225,13 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], Any], str]]] = {
     "fall": _COUNT,
     "path": (_text(r"/[!-~]{0,2047}"), "a slash and up to 2,047 characters (printable ASCII without blanks)"),
     "method": (_text(_WORD), "a method, such as GET, HEAD or OPTIONS"),
-    "host": (_text(rf"(?=.{{1,255}}$)(?:{_LABELS}|\[[0-9A-Fa-f:.]+\])(?::\d{{1,5}})?"), "a host name, such as www.example.org"),
+    "host": (_text(rf"(?=.{{1,255}}$)(?:{_LABELS}|{_NAME}|\[[0-9A-Fa-f:.]+\])(?::\d{{1,5}})?"), _A_HOST),
     "statuses": (_statuses, "a list of statuses from 100 to 599"),
     "headers": (
         _headers,
         "a table of header names and printable ASCII; Host, Connection and the length of a body cannot be set",
     ),
-    "sni": (_text(_LABELS), "a host name, such as www.example.org"),
+    "sni": (_text(f"{_LABELS}|{_NAME}"), _A_HOST),
     "ca_file": (_text(r"/[^\0\ud800-\udfff]{1,4095}"), "an absolute path"),
     "verify": (_switch, "true or false"),
     "send": _PAYLOAD,

@@ -57,6 +57,14 @@ def _address_of_backend(address: Address) -> str:
         raise InvalidVIPError(f"{error}; {ONLY_IN_FILES}" if is_name else str(error)) from None
 
 
+def canonical_name(name: str) -> str:
+    """A backend's host name in lower case, and without a final dot, which TLS does not allow (RFC 6066, section 3)."""
+    if not isinstance(name, str) or not is_host_name(name):
+        raise InvalidVIPError(f"{name!r:.80} is not a host name")
+    bare = name.lower().removesuffix(".")
+    return bare if is_host_name(bare) else name.lower()  # only its dot tells 10.0.0.x. from a mistyped address
+
+
 def _canonical(address: Address) -> str:
     try:
         return canonical_address(address)
@@ -174,6 +182,8 @@ class Backend:
         InvalidVIPError: An invalid address, or a port or weight out of range.
     """
 
+    # CONTRIBUTING.md has the steps for adding a field.
+
     address: str
     port: int
     weight: int = 1
@@ -194,6 +204,8 @@ class Backend:
     """
     published_ports: frozenset[tuple[Protocol, int]] = field(default=frozenset(), repr=False)
     """With ``container_address``: the ports at ``address`` that lead to the same port of the container."""
+    name: str = field(default="", repr=False)
+    """Set by the file source: the host name that has led to this address. Empty if the file gives the address."""
     key: BackendKey = field(init=False, repr=False, compare=False)
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
@@ -209,6 +221,7 @@ class Backend:
             backup: bool = False,
             container_address: str | None = None,
             published_ports: frozenset[tuple[Protocol, int]] = frozenset(),
+            name: str = "",
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -224,6 +237,13 @@ class Backend:
             raise InvalidVIPError(f"{self.weight!r} is not a weight (0 to {WEIGHT_MAX})")
         if type(self.backup) is not bool:
             raise InvalidVIPError(f"backup {self.backup!r} is not True or False")
+        if self.name != "":
+            object.__setattr__(self, "name", canonical_name(self.name))
+
+    @property
+    def named_key(self) -> BackendKey | None:
+        """Internal. Its key with its name in place of its address, if it has a name."""
+        return BackendKey(self.name, self.port) if self.name else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -182,6 +182,9 @@ class Adjustments:
         here, everywhere = (vip, backend.key), (None, backend.key)
         if here in self.drained or everywhere in self.drained or backend.agent in self.drained_agents:
             return 0, Reason.DRAINED
+        # The name may have got this address since the drains were turned into addresses.
+        if backend.name and not self.drained.isdisjoint({(vip, backend.named_key), (None, backend.named_key)}):
+            return 0, Reason.DRAINED
         weight = self.weights.get(here, self.weights.get(everywhere))
         return (backend.weight, _why_zero(backend)) if weight is None else (weight, Reason.OPERATOR)
 

@@ -333,6 +333,7 @@ def test_backends_say_why_they_are_out() -> None:
     assert (named["vip"], named["name"], named["claimed_by"]) == (str(NAMED), "foo.marathon", ["two"])
     one, two, three = web["backends"]
     assert one == {
+        "name": "",
         "address": "10.0.0.1",
         "port": 8080,
         "agent": "10.0.0.1",

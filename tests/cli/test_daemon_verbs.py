@@ -251,7 +251,7 @@ def test_taking_out_the_last_backend_needs_confirmation(verb: Any, running: Runn
         (["undrain", "backend", "10.9.9.9:1"], 1, "there is no backend 10.9.9.9:1 behind any VIP"),
         (["drain", "backend", "10.0.0.2:8080", "--vip", "x"], 1, "there is no backend 10.0.0.2:8080 behind x"),
         (["drain", "backend", "10.0.0.2"], 2, "has no port"),
-        (["drain", "backend", "web:80"], 2, "Invalid value"),
+        (["drain", "backend", "10.0.0:80"], 2, "Invalid value"),
         (["weight", "10.0.0.2:8080"], 2, "give either a weight or --clear"),
         (["weight", "10.0.0.2:8080", "3", "--clear"], 2, "give either a weight or --clear"),
         (["weight", "10.0.0.2:8080", "65536"], 2, "65536"),

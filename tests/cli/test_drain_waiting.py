@@ -17,6 +17,8 @@ from pyminuteman.controller.operators.drain_reports import DrainProgress
 from pyminuteman.controller.operators.overrides import Override
 from tests.api.double import DEAD, ME, OTHER, TWO
 from tests.api.test_client import Running
+from tests.api.test_host_names import HERE, claim
+from tests.api.test_host_names import seen as seen_with
 from tests.cli.conftest import Console
 from tests.support.tools import USER
 
@@ -180,3 +182,15 @@ def test_a_timeout_says_which_daemon_to_start(drain: Any, running: Running) -> N
     running.double.left = frozenset({OTHER}), frozenset({DEAD})
     said = drain("backend", BACKEND, "--wait", "1s", expect=exit_codes.TIME_UP)
     assert "the daemon on three is not heard" in said.stderr
+
+
+def test_a_drain_by_name_says_where_it_has_no_effect(drain: Any, cli: Console, running: Running) -> None:
+    running.double.seen = seen_with(claim(ME, HERE))
+    running.double.left = frozenset(), frozenset()
+    where = "--socket", str(running.path)
+    assert "-> 10.0.0.7:80 (app.test)" in cli("backends", *where, group="").stdout
+    said = drain("backend", "App.Test:80", "--yes", "--wait", "1m")
+    assert said.stdout == "done: drain backend app.test:80\n"
+    assert "cannot obey a drain or weight by name" in said.stderr
+    said = cli("undrain", "backend", "10.0.0.7:80", *where, group="")
+    assert "until you run: minuteman undrain backend app.test:80" in said.stderr

@@ -134,3 +134,27 @@ async def test_nothing_is_sent_to_a_backend(real_checks, named):
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
             server.accept()
+
+
+async def test_a_drain_by_name_follows_the_name_on_another_node_and_in_all_vips():
+    def listing(address):
+        by_address = VIP.tcp("198.18.0.2", 80, [ONE, TWO])
+        return [*web(None, replace(ONE, address=address, name="app.test"), TWO), by_address]
+
+    def unused():
+        return {(vip, address) for vip, weights in rows(kernel).items() for address, weight in weights.items() if not weight}
+
+    kernel, name = FakeKernel(), f"app.test:{ONE.port}"
+    async with member("one", FakeKernel()) as one, member("two", kernel, one) as two:
+        await one.set_vips(listing(ONE.address))
+        await two.wait_ready(name)
+        await two.drain(backend=name)
+        await two.wait_drained(backend=name)
+        assert unused() == {("198.18.0.1:80", ONE.address), ("198.18.0.2:80", ONE.address)}
+        await one.set_vips(listing("10.0.0.77"))
+        await until_async(lambda: "10.0.0.77" in rows(kernel)["198.18.0.1:80"])
+        assert ("198.18.0.1:80", "10.0.0.77") in unused()
+        await until_async(lambda: ("198.18.0.2:80", ONE.address) not in unused())
+        await one.set_weight(name, 5)
+        await one.undrain(backend=name)
+        await until_async(lambda: rows(kernel)["198.18.0.1:80"]["10.0.0.77"] == 5)

@@ -66,7 +66,7 @@ def test_with_both_families_in_listen_a_name_needs_only_one():
 
 def test_the_settings_of_a_name_apply_unless_its_address_is_listed_too():
     state = state_of({"address": "a", "weight": 3, "backup": True}, "10.9.0.2")
-    assert state.vips[0].backends == (Backend("10.9.0.1", 80, 3, backup=True), Backend("10.9.0.2", 80))
+    assert state.vips[0].backends == (Backend("10.9.0.1", 80, 3, backup=True, name="a"), Backend("10.9.0.2", 80))
 
 
 def test_an_unchanged_vip_is_not_built_again():

@@ -10,7 +10,7 @@ from itertools import chain, islice
 from typing import Final
 
 from pyminuteman.api import schema
-from pyminuteman.api.problems import checks, cluster, node, vips
+from pyminuteman.api.problems import checks, cluster, host_names, node, vips
 from pyminuteman.api.problems.node import KERNEL_STATES as KERNEL_STATES
 from pyminuteman.api.problems.node import kernel_state as kernel_state
 from pyminuteman.api.problems.node import source_state as source_state
@@ -31,6 +31,8 @@ def problems(observation: Observation) -> list[schema.Problem]:
         checks.of_kept_claims,
         cluster.of_members,
         cluster.of_absent_checks,
+        host_names.of_absent_lookups,
+        host_names.of_overrides,
     )
     found = chain.from_iterable(find(observation) for find in finders)
     return [schema.Problem(kind, text) for kind, text in islice(found, _MAX_PROBLEMS)]

@@ -89,10 +89,15 @@ def _clocks(observation: Observation) -> Found:
     yield "clock", text
 
 
+def absent_nodes(observation: Observation) -> set[str]:
+    """The ids of the nodes that are away."""
+    away = {str(node) for node, member in observation.members.items() if member.status in _AWAY}
+    return away.union(claim.node for claim in observation.orphans)
+
+
 def of_absent_checks(observation: Observation) -> Found:
     """Health checks that only absent nodes can run."""
-    away = {str(node) for node, member in observation.members.items() if member.status in _AWAY}
-    away.update(claim.node for claim in observation.orphans)
+    away = absent_nodes(observation)
     if not away:
         return
     claims = observation.judgement.accepted

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate, counted
@@ -14,7 +14,7 @@ from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.health.results import Obstacle
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal, RefusalReason
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
@@ -186,20 +186,38 @@ def _differing_copies(observation: Observation) -> Found:
     for claims in _live_definitions(observation).values():
         if all(claim.vip is claims[0].vip for claim in claims):
             continue  # equal copies share their VIP, which saves comparing their backends
-        listed = {claim.node: {backend.key for backend in claim.vip.backends} for claim in _copies(claims, hosts)}
+        listed = {claim.node: {backend.key: backend for backend in claim.vip.backends} for claim in _copies(claims, hosts)}
         counts = Counter(key for keys in listed.values() for key in keys)
         if odd := [key for key, count in counts.items() if count < len(listed)]:
             differing.append((claims[0].vip.key, min(odd), listed))
     names = observation.names()
     for vip, backend, listed in differing[:LISTED_MAX]:
-        having = sorted(names(node) for node, keys in listed.items() if backend in keys)
-        lacking = sorted(names(node) for node, keys in listed.items() if backend not in keys)
-        text = (
-            f"the copies of {vip} differ: {backend} is listed on {abbreviate(having)}, but not on {abbreviate(lacking)}. "
-            "A backend stays in use while any copy lists it. Make the same change in all copies"
-        )
-        yield "conflict", text
+        yield "conflict", _difference(vip, backend, listed, names)
     yield from rest("conflict", len(differing), "VIPs have copies that differ; see 'minuteman backends'")
+
+
+def _difference(
+    vip: VIPKey, odd: BackendKey, listed: Mapping[str, Mapping[BackendKey, Backend]], names: Callable[[str], str]
+) -> str:
+    """Explain why only some copies have a backend. ``listed`` has the backends of each node's copy."""
+    having = {names(node): backends[odd] for node, backends in listed.items() if odd in backends}
+    lacking = {names(node): backends.values() for node, backends in listed.items() if odd not in backends}
+    where = f"on {abbreviate(sorted(having))}, but not on {abbreviate(sorted(lacking))}"
+    advice = "A backend stays in use while any copy lists it. Make the same change in all copies"
+    named = min(filter(None, (backend.named_key for backend in having.values())), default=None)
+    if named is None:
+        return f"the copies of {vip} differ: {odd} is listed {where}. {advice}"
+    lookup = f"'getent ahosts {named.address}' on those hosts"
+    if all(named in {backend.named_key for backend in backends} for backends in lacking.values()):
+        return (
+            f"the resolvers disagree about {named.address}: it has the address {odd.address} {where}. "
+            f"{vip} uses all answers on all hosts. Compare {lookup}"
+        )
+    # A copy also lacks a name that its host cannot look up, or that an older node does not publish.
+    return (
+        f"the copies of {vip} differ: {odd} ({named.address}) is listed {where}. {advice}. "
+        f"If they are equal, the resolvers disagree: compare {lookup}"
+    )
 
 
 def _live_definitions(observation: Observation) -> dict[VIPKey, list[Claim]]:

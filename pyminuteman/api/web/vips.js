@@ -26,6 +26,8 @@ function counted(numbers) {
 // Where clients reach a VIP without DNS.
 const places = (vip) => vip.addresses.map((address) => `${vip.protocol}://${addressOf({ address, port: vip.port })}`).join(", ") || vip.vip;
 
+const titleOf = (backend) => (backend.name ? `${addressOf(backend)} (${backend.name})` : addressOf(backend));
+
 export const reason = (backend) => {
   const parts = [backend.drain && backend.cause === "drained" ? "" : backend.reason];
   if (backend.detail !== backend.agent) parts.push(backend.detail); // the node is named beside it
@@ -87,7 +89,7 @@ class Line {
     this.element.addEventListener("toggle", () => this.show());
     const now = (row) => this.statistics?.get(addressOf(row));
     this.cells = {
-      address: addressOf,
+      address: titleOf,
       reason,
       connections: (row) => now(row)?.active ?? row.connections?.active ?? "-",
       rate: (row) => (now(row) ? count(now(row).rates.connections) : "-"),
@@ -105,7 +107,7 @@ class Line {
     // Only from its beginning, or a piece of the zone would match every named VIP.
     const whole = !wanted || matches(vip.name) || vip.dns_name?.startsWith(wanted) || matches(vip.vip) || matches(places(vip));
     this.rows = vip.backends.filter(
-      (row) => (state === "" || row.state === state) && (whole || matches(addressOf(row)) || matches(row.node) || matches(reason(row))),
+      (row) => (state === "" || row.state === state) && (whole || matches(titleOf(row)) || matches(row.node) || matches(reason(row))),
     );
     this.rows.sort((one, other) => natural(addressOf(one), addressOf(other)));
     setMark(this.mark, vip.state);
@@ -121,7 +123,7 @@ class Line {
     const said = vip.failed_open.length
       ? `no backend works, so failing ones stay in use: ${vip.failed_open.join(", ")}`
       : first
-        ? `${addressOf(first)} ${backendWord(first.state)}: ${reason(first)}`
+        ? `${titleOf(first)} ${backendWord(first.state)}: ${reason(first)}`
         : "";
     set(this.why, "class", vip.failed_open.length ? "why always" : "why"); // else the open table says it
     setText(this.why, troubled.length > 1 && !vip.failed_open.length ? `${said}, and ${troubled.length - 1} more` : said);

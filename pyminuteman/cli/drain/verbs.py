@@ -11,19 +11,20 @@ from typing import Any, Final
 import click
 
 from pyminuteman._util.strings import counted
-from pyminuteman.addresses import format_endpoint, parse_endpoint
+from pyminuteman.addresses import is_host_name
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.backends import names_of, normalize_vip, state_word
+from pyminuteman.cli.backends import backend_title, names_of, names_of_backend, normalize_vip, state_word
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.drain.list import list_command
-from pyminuteman.cli.drain.waiting import require_waits, run_and_undrain, wait_until_unused
+from pyminuteman.cli.drain.waiting import require_waits, run_and_undrain, undrain_words, wait_until_unused
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.floating import ask_floating, effects_of_drain, effects_of_undrain
 from pyminuteman.cli.groups import TargetGroup
 from pyminuteman.cli.options import Number, Seconds, Verb, dry_run, examples, output, yes
 from pyminuteman.cli.terminal import clean, err, out
+from pyminuteman.vips.host_names import ignored_by, parse_backend
 
 _WEIGHT_MAX: Final = 65535
 
@@ -35,6 +36,7 @@ class _Change:
     Attributes:
         floating: What it does to floating addresses, in a line for each.
         holder: The node's label, if there are floating addresses that it might hold.
+        warnings: Why it will not have its full effect.
     """
 
     route: str
@@ -43,16 +45,14 @@ class _Change:
     backends: Sequence[tuple[dict[str, Any], dict[str, Any]]]
     floating: Sequence[str] = ()
     holder: str | None = None
+    warnings: Sequence[str] = ()
 
 
 def _backend(_context: click.Context, _parameter: click.Parameter, text: str) -> str:
     try:
-        address, port = parse_endpoint(text)
-        if not port:
-            raise ValueError(f"{text!r} has no port; write it as 10.0.0.5:8080 or [fd00::5]:8080")
+        return str(parse_backend(text))
     except ValueError as error:
         raise click.BadParameter(str(error)) from error
-    return format_endpoint(address, port)
 
 
 _reason = click.option("--reason", default="", metavar="TEXT", help="A note that says why. Every node shows it.")
@@ -69,7 +69,7 @@ _wait = click.option(
     metavar="SECONDS",
     help="Wait up to this long until no node has connections to it. The exit code is 5 if the time runs out.",
 )
-_backend_argument = click.argument("backend", metavar="ADDRESS:PORT", callback=_backend, shell_complete=completion.backend)
+_backend_argument = click.argument("backend", metavar="HOST:PORT", callback=_backend, shell_complete=completion.backend)
 _node = click.argument("node", metavar="NAME|ID", shell_complete=completion.node)
 
 
@@ -129,6 +129,8 @@ def undrain_node_command(application: Application, *, node: str, reason: str, **
 def drain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
     """Drain one backend. The command asks first if it is the last backend of a VIP.
 
+    HOST is its address, or the host name that a VIP file gives it. A drain by name follows the name to new addresses.
+
     With --wait and a COMMAND, it waits until no node has connections to the backend, and runs COMMAND. It undoes the drain when
     the backend has passed its health check again, or has left its VIPs. That may take as long as --wait once more. Otherwise
     the backend stays drained, and the exit code is 5.
@@ -144,7 +146,7 @@ def drain_backend_command(application: Application, *, backend: str, vip: str | 
 @_vip
 @_common
 def undrain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
-    """Undo the drain of one backend. If you drained it with --vip, give the same --vip here."""
+    """Undo the drain of one backend. Give the same address or host name as for the drain, and the same --vip."""
     body = {"backend": backend, "vip": vip, "reason": reason}
     return _submit(
         application, lambda client: _backend_change(client, "/v1/undrain", body, "undrain"), removes_traffic=False, **extra
@@ -205,22 +207,52 @@ def _node_change(client: DaemonClient, route: str, body: dict[str, Any]) -> _Cha
 
 def _backend_change(client: DaemonClient, route: str, body: dict[str, Any], verb: str) -> _Change:
     def affected(answer: Any) -> list[tuple[dict[str, Any], dict[str, Any]]]:
+        rows = [(vip, row) for vip in answer["vips"] for row in vip["backends"]]
+        meant = {(row["address"], row["port"]) for _, row in rows if body["backend"] in names_of_backend(row)}
         return [
             (vip, row)
-            for vip in answer["vips"]
-            for row in vip["backends"]
-            if format_endpoint(row["address"], row["port"]) == body["backend"]
-            and (body["vip"] is None or body["vip"] in names_of(vip))
+            for vip, row in rows
+            if (row["address"], row["port"]) in meant
+            if body["vip"] is None or body["vip"] in names_of(vip)
         ]
 
     _, rows = ask(client, "/v1/backends", affected)
     where = "" if body["vip"] is None else f" behind {body['vip']}"
+    is_removal = route != "/v1/drain" and body.get("weight") is None
     # An override can outlive its backend, so leave it to the daemon to validate a removal.
-    if not rows and (route == "/v1/drain" or (route == "/v1/weight" and body["weight"] is not None)):
+    if not rows and not is_removal:
         raise Stopped(f"there is no backend {body['backend']}{where}; see 'minuteman backends'")
     if body["vip"] is not None and rows:
         body = body | {"vip": rows[0][0]["vip"]}
-    return _Change(route, body, f"{verb} backend {body['backend']}{where}", rows)
+    warnings = []
+    if route == "/v1/undrain":
+        warnings = _other_drains(client, body["backend"], rows)
+    elif not is_removal:
+        warnings = _older_nodes(client, body["backend"])
+    return _Change(route, body, f"{verb} backend {body['backend']}{where}", rows, warnings=warnings)
+
+
+def _older_nodes(client: DaemonClient, backend: str) -> list[str]:
+    """The warning if a backend is given by its name, and some nodes know only addresses."""
+
+    def releases(answer: Any) -> list[tuple[str, str | None]]:
+        return [(member["label"], member.get("release")) for member in answer["members"] if member["status"] != "left"]
+
+    called = parse_backend(backend)
+    if not is_host_name(called.address):
+        return []
+    _, known = ask(client, "/v1/members", releases)
+    warning = ignored_by(called, known)
+    return [warning] if warning else []
+
+
+def _other_drains(client: DaemonClient, backend: str, rows: Sequence[tuple[dict[str, Any], dict[str, Any]]]) -> list[str]:
+    """The warnings if a backend is undrained by its name and also has a drain by address, or the other way round."""
+    others = {name for _, row in rows for name in names_of_backend(row)} - {backend}
+    if not others:
+        return []
+    _, drains = ask(client, "/v1/drains", lambda answer: [one for one in answer["drains"] if one["backend"] in others])
+    return [f"it stays drained as {drain['backend']} until you run: {undrain_words(drain)}" for drain in drains]
 
 
 def _lines(change: _Change, *, only_last: bool = False) -> list[str]:
@@ -237,7 +269,7 @@ def _lines(change: _Change, *, only_last: bool = False) -> list[str]:
         if only_last and not is_last:
             continue
         last = _LAST if is_last else ""
-        lines.append(f"{vip['vip']} -> {format_endpoint(row['address'], row['port'])} ({state_word(row)}){last}")
+        lines.append(f"{vip['vip']} -> {backend_title(row)} ({state_word(row)}){last}")
     return lines
 
 
@@ -270,6 +302,8 @@ def _submit(
             application.confirm([*change.floating, *to_confirm], change.description, yes=is_confirmed)
             client.post(change.route, change.body)
         _show(change, lines, as_json=form == "json", dry_run=dry_run)
+        for warning in change.warnings:
+            err(f"warning: {clean(warning)}")
         if change.floating and (dry_run or is_confirmed):  # otherwise the question has shown it
             err([f"  {clean(line)}" for line in change.floating])
         if dry_run or wait is None:

@@ -106,7 +106,7 @@ def run_and_undrain(
     target = {name: drain[name] for name in ("backend", "vip") if drain.get(name)}
     if obstacle := _wait_until_checked(application, client, target, seconds):
         err(f"the time is up: {clean(obstacle)}. It stays drained")
-        err(f"when it works again, run: {clean(_undrain_command(target))}")
+        err(f"when it works again, run: {clean(undrain_words(target))}")
         return exit_codes.TIME_UP
     client.post("/v1/undrain", dict(drain))
     err("done, and no longer drained")
@@ -133,12 +133,13 @@ def _why_not_checked(client: DaemonClient, target: Mapping[str, str]) -> str:
     except DaemonError as error:
         if may_pass(error):  # the command may have restarted the daemon too
             return str(error)
-        raise Stopped(f"{error}; it stays drained until you run: {_undrain_command(target)}") from None
+        raise Stopped(f"{error}; it stays drained until you run: {undrain_words(target)}") from None
     if answer["over"]:
         return ""
     return str(answer["obstacle"] or "its health check has not answered yet")
 
 
-def _undrain_command(target: Mapping[str, str]) -> str:
-    vip = ["--vip", target["vip"]] if "vip" in target else []
+def undrain_words(target: Mapping[str, str]) -> str:
+    """The command that undoes the drain of a backend."""
+    vip = ["--vip", target["vip"]] if target.get("vip") else []
     return shlex.join(["minuteman", "undrain", "backend", target["backend"], *vip])

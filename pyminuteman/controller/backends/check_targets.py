@@ -61,7 +61,7 @@ def with_container(backend: Backend, vip: VIP) -> Backend:
 
 
 def _ways_to(backend: Backend) -> tuple[object, ...]:
-    return backend.local, backend.agent, backend.container_address, backend.published_ports
+    return backend.local, backend.agent, backend.container_address, backend.published_ports, backend.name
 
 
 def checks_of_vip(vip: VIP, health: SourceHealthConfig, own_addresses: Container[str]) -> dict[Pair, Target]:

@@ -4,7 +4,8 @@ A claim is a head, ``vip/ID``, and an entry for each backend, ``vip/ID/ADDRESS/P
 the VIP, source and principal, so it is the same on every node. A backend being stopped also has ``halted/ID/ADDRESS/PORT``,
 and a VIP without a second chance has ``no-retry/ID``. The settings that older nodes do not know are a map in ``options/ID``. A
 backup has weight 0 in its entry, so that older nodes never use it, and its true weight in ``backup/ID/ADDRESS/PORT``. A
-VIP's own check, without its secrets, is in ``check/ID``. It is shown and compared, and never run.
+VIP's own check, without its secrets, is in ``check/ID``. It is shown and compared, and never run. A backend's host name
+is in ``host-name/ID/ADDRESS/PORT``.
 
 1. Entries may arrive in any order: a backend is part of a claim only while its head is present.
 2. No entry raises: malformed ones are skipped, counted and reported with their owner. Extra trailing fields come from a later
@@ -32,7 +33,7 @@ from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import Persistence, Protocol, ServiceFlags
 from pyminuteman.membership.records import MSGPACK_CAPS
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings, canonical_name
 from pyminuteman.vips.policy import place_of
 from pyminuteman.vips.settings import DEFAULTS, SETTINGS
 
@@ -42,7 +43,8 @@ NO_RETRY: Final = "no-retry/"
 OPTIONS: Final = "options/"
 BACKUP: Final = "backup/"
 CHECK: Final = "check/"
-_EXTRAS: Final = (HALTED, NO_RETRY, OPTIONS, BACKUP, CHECK)
+HOST_NAME: Final = "host-name/"
+_EXTRAS: Final = (HALTED, NO_RETRY, OPTIONS, BACKUP, CHECK, HOST_NAME)
 """These are separate entries, because nodes of the first release drop a head or a backend that has an extra field."""
 PREFIXES: Final = (PREFIX, *_EXTRAS)
 WRITTEN: Final = "written-sources"
@@ -118,6 +120,8 @@ def encode(claims: Iterable[Claim]) -> dict[str, bytes]:
             local = None if backend.local is None else [backend.local.address, backend.local.port]
             vouched = backend_addresses(backend) <= claim.vouched
             backend_key = f"{head}/{backend.address}/{backend.port}"
+            if backend.name:  # first, so that a write in parts never shows the backend without the name that may be drained
+                entries[HOST_NAME + backend_key.removeprefix(PREFIX)] = backend.name.encode()
             entries[backend_key] = packb([0 if backend.backup else backend.weight, backend.agent, local, vouched])
             if backend.backup:
                 entries[BACKUP + backend_key.removeprefix(PREFIX)] = packb(backend.weight)
@@ -234,10 +238,12 @@ def _settings(plain: object) -> VIPSettings:
 
 def _decode_extra(key: str, value: bytes) -> Any:
     """Decode an entry under one of ``_EXTRAS``, or raise ValueError."""
-    if not key.startswith((OPTIONS, BACKUP, CHECK)):
+    if key.startswith((HALTED, NO_RETRY)):
         return True
     if len(value) > ENTRY_MAX_BYTES:
         raise ValueError(f"the entry has {len(value)} bytes, and the limit is {ENTRY_MAX_BYTES}")
+    if key.startswith(HOST_NAME):
+        return canonical_name(value.decode())
     if key.startswith(CHECK):
         return _check_text(value)
     plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **_CAPS_WITH_MAPS)
@@ -273,6 +279,8 @@ def _with_options(settings: VIPSettings, options: Mapping[str, Any]) -> VIPSetti
 
 
 def _with_extras(backend: Backend, suffix: str, extras: Mapping[str, Any]) -> Backend:
+    if HOST_NAME + suffix in extras:
+        backend = replace(backend, name=extras[HOST_NAME + suffix])
     if HALTED + suffix in extras:
         backend = replace(backend, is_halted=True)
     return replace(backend, weight=extras[BACKUP + suffix], backup=True) if BACKUP + suffix in extras else backend

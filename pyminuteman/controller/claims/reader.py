@@ -7,7 +7,7 @@ from typing import Protocol
 
 from pyminuteman._util.pieces import Pieces
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claims.entries import PREFIXES, ClaimTable, changes
+from pyminuteman.controller.claims.entries import HOST_NAME, PREFIXES, ClaimTable, changes
 from pyminuteman.kv.lapses import Lapses
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.kv.store import Changes, Entry
@@ -71,13 +71,14 @@ class ClaimReader:
     def update(self, changed: Changes) -> Pieces[None]:
         """Apply changes of the store, additions first, so that a reader in between never sees a VIP short of backends."""
         gone = []
-        for key in self._keys(changed):
+        # A name comes before its backend and goes after it, or a drain by name would miss the backend in between.
+        for key in sorted(self._keys(changed), key=lambda key: not key.startswith(HOST_NAME)):
             if self._apply_new(key):
                 gone.append(key)
             yield
         for owner in {owner for key in gone if key.count("/") == 1 for owner in self._lost(key)}:  # the heads are enough
             self._losing(owner)
-        for key in gone:
+        for key in reversed(gone):
             self._apply_removed(key)
             yield
 

@@ -203,5 +203,5 @@ def _differ(one: Claim, other: Claim) -> bool:
 
 
 def _as_written(claim: Claim) -> object:
-    """The hosts of the backends are left out, because they change with the members."""
-    return claim.vip.settings, claim.check_text, {replace(backend, agent="") for backend in claim.vip.backends}
+    """The hosts of the backends are left out, because they change with the members. So are names, which an upgrade adds."""
+    return claim.vip.settings, claim.check_text, {replace(backend, agent="", name="") for backend in claim.vip.backends}

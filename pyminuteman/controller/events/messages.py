@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from pyminuteman._util.strings import counted
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.operators.overrides import WEIGHT, Override, Overrides, OverrideTarget
+from pyminuteman.controller.operators.overrides import Override, Overrides, OverrideTarget, is_weight
 from pyminuteman.membership import (
     Conflict,
     LocalStall,
@@ -135,11 +135,11 @@ def _records(overrides: Overrides) -> Iterator[tuple[_OverrideKey, _Record]]:
     for target, (weight, override) in overrides.weights.items():
         yield (target, True), _Record(override, weight)
     for name, (undone, override) in overrides.undone.items():
-        yield (undone, name.startswith(WEIGHT)), _Record(override, undone=True)
+        yield (undone, is_weight(name)), _Record(override, undone=True)
 
 
 def _override_event(key: _OverrideKey, record: _Record, names: Callable[[NodeId], str]) -> EventMessage:
-    target, is_weight = key
+    target, of_weight = key
     name = _target_name(target)
     data: dict[str, Any] = {"target": name, "by": record.override.by, "reason": record.override.reason}
     if isinstance(target, NodeId) and (known := names(target)) != str(target):
@@ -147,7 +147,7 @@ def _override_event(key: _OverrideKey, record: _Record, names: Callable[[NodeId]
         data |= {"node": str(target), "name": known}
     by = f" by {record.override.by}" if record.override.by else ""
     because = f": {record.override.reason}" if record.override.reason else ""
-    if not is_weight:
+    if not of_weight:
         kind, what = ("undrained", "is put back") if record.undone else ("drained", "is drained")
         return kind, f"{name} {what}{by}{because}", data
     what = "has its source's weight again" if record.undone else f"is given weight {record.weight}"

@@ -2,6 +2,8 @@
 
 An override is a last-writer-wins register named after its target (``drain/node/ID``, ``drain/backend/ADDRESS/PORT/VIP``,
 ``weight/...``); a VIP too long for a key is hashed. The value holds the full target, and author, time and reason.
+An override by host name has the name's hash for the address, and ``named/`` before its key. Older nodes do not look there. They
+would otherwise report even its undo record as malformed.
 
 Undoing writes an undo record in its place, so that every node can report who undid it; :func:`forget` removes that later.
 
@@ -14,27 +16,30 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import msgpack
 
 from pyminuteman._util.packing import packb
-from pyminuteman.addresses import NodeId
+from pyminuteman.addresses import NodeId, is_host_name
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, FIELDS_MAX, parse_key, plain_key
 from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
 from pyminuteman.membership.records import MSGPACK_CAPS
-from pyminuteman.vips.model import WEIGHT_MAX, Backend
+from pyminuteman.vips.model import WEIGHT_MAX, Backend, BackendKey
 from pyminuteman.vips.resolution import Adjustments, BackendTarget
 
 DRAIN: Final = "drain/"
 WEIGHT: Final = "weight/"
+_NAMED: Final = "named/"
+PREFIXES: Final = (DRAIN, WEIGHT, _NAMED)
 _NODE: Final = f"{DRAIN}node/"
 _BACKEND: Final = f"{DRAIN}backend/"
 _TEXT_MAX: Final = 500
 _VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, and the name of a VIP
 _FORGET_BATCH: Final = 100
 _MAX_TIME: Final = 253_402_300_800.0  # the year 10000, which no RFC 3339 time has
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,11 +76,33 @@ class Overrides:
     def drains(self) -> dict[OverrideTarget, Override]:
         return dict(chain(self.node_drains.items(), self.backend_drains.items()))
 
-    def adjustments(self, agents_of: Callable[[NodeId], Iterable[str]]) -> Adjustments:
-        """The overrides as they apply to backends, given the addresses of each node."""
+    def adjustments(
+        self,
+        agents_of: Callable[[NodeId], Iterable[str]],
+        keys_of: Callable[[BackendKey], Iterable[BackendKey]] = lambda key: (key,),
+    ) -> Adjustments:
+        """The overrides as they apply to backends, given the addresses of each node and of each host name."""
         agents = frozenset(address for node in self.node_drains for address in agents_of(node))
-        weights = {target: weight for target, (weight, _) in self.weights.items()}
-        return Adjustments(drained=frozenset(self.backend_drains), drained_agents=agents, weights=weights)
+        weights = {target: weight for target, (weight, _) in by_address(self.weights, keys_of).items()}
+        return Adjustments(drained=frozenset(by_address(self.backend_drains, keys_of)), drained_agents=agents, weights=weights)
+
+
+def by_address(
+    overrides: Mapping[BackendTarget, T], keys_of: Callable[[BackendKey], Iterable[BackendKey]]
+) -> dict[BackendTarget, T]:
+    """Add the present addresses of the overrides by name. One that was given for the address itself wins."""
+    targets = sorted(overrides, key=lambda target: target[1])  # so that all nodes choose alike between two names of an address
+    return {(vip, key): overrides[vip, called] for vip, called in targets for key in keys_of(called)} | dict(overrides)
+
+
+def is_weight(name: str) -> bool:
+    """Whether a key is that of a weight, and not of a drain."""
+    return name.removeprefix(_NAMED).startswith(WEIGHT)
+
+
+def stored_overrides(shared: Callable[[str], Mapping[SharedKey, SharedValue]]) -> Overrides:
+    """Read all overrides. ``shared`` gives the store's shared values under a prefix."""
+    return read_overrides({key: value for prefix in PREFIXES for key, value in shared(prefix).items()})
 
 
 def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
@@ -87,7 +114,7 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
     malformed = 0
     faults: list[tuple[str, str]] = []
     for key, value in shared.items():
-        if key.kind is not Kind.REGISTER or not key.name.startswith((DRAIN, WEIGHT)):
+        if key.kind is not Kind.REGISTER or not key.name.startswith(PREFIXES):
             continue
         try:
             record = _read(value)
@@ -101,7 +128,7 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
             undone[key.name] = target, record.override
         elif isinstance(target, NodeId):
             node_drains[target] = record.override
-        elif record.weight is None or key.name.startswith(DRAIN):
+        elif record.weight is None or not is_weight(key.name):
             backend_drains[target] = record.override
         else:
             weights[target] = record.weight, record.override
@@ -131,7 +158,7 @@ async def clear_weight(store: Store, target: BackendTarget, *, by: str, reason: 
 
 async def forget(store: Store, *, before: float) -> None:
     """Remove a batch of undo records older than ``before``, in seconds of the epoch. A failure may leave it half done."""
-    overrides = read_overrides({**store.shared(DRAIN), **store.shared(WEIGHT)})
+    overrides = stored_overrides(store.shared)
     names = [name for name, (_, override) in overrides.undone.items() if override.at < before]
     for name in names[:_FORGET_BATCH]:
         await store.update(SharedKey.register(name), Remove())
@@ -163,11 +190,18 @@ def _weight_key(target: BackendTarget) -> SharedKey:
 
 def _name(prefix: str, target: BackendTarget) -> str:
     vip, backend = target
-    head = f"{prefix}{backend.address}/{backend.port}/"
+    host = backend.address
+    if is_host_name(host):
+        prefix, host = _NAMED + prefix, _hashed(host)  # a name alone may be as long as a key
+    head = f"{prefix}{host}/{backend.port}/"
     text = "*" if vip is None else str(vip)
     if len((head + text).encode()) > KEY_MAX_BYTES:
-        text = "#" + blake2b(text.encode(), digest_size=16).hexdigest()
+        text = _hashed(text)
     return head + text
+
+
+def _hashed(text: str) -> str:
+    return "#" + blake2b(text.encode(), digest_size=16).hexdigest()
 
 
 def _is_undone(value: SharedValue) -> bool:
@@ -190,11 +224,18 @@ def _target_of(name: str, record: _Record) -> OverrideTarget:
         if name != f"{_NODE}{node}":
             raise ValueError("the node id is not in canonical form")  # or undrain would not find it
         return node
-    if record.target is None or name != _name(_BACKEND if name.startswith(DRAIN) else WEIGHT, record.target):
+    if record.target is None or name != _name(WEIGHT if is_weight(name) else _BACKEND, record.target):
         raise ValueError("the value is of another backend")
-    if name.startswith(WEIGHT) and record.weight is None and not record.undone:
+    if is_weight(name) and record.weight is None and not record.undone:
         raise ValueError("no weight")
     return record.target
+
+
+def _backend(host: Any, port: Any) -> BackendKey:
+    # Backend validates address, name and port; BackendKey does not.
+    if isinstance(host, str) and is_host_name(host):
+        return BackendKey(Backend("192.0.2.1", port, name=host).name, port)
+    return Backend(host, port).key
 
 
 def _read(value: SharedValue) -> _Record:
@@ -216,6 +257,5 @@ def _read(value: SharedValue) -> _Record:
     target = None
     if plain_target is not None:
         vip, address, port = plain_target[:3]
-        # Backend validates address and port; BackendKey does not.
-        target = (None if vip is None else parse_key(*vip), Backend(address, port).key)
+        target = (None if vip is None else parse_key(*vip), _backend(address, port))
     return _Record(Override(by, float(at), reason), weight, target, undone)
