@@ -66,7 +66,7 @@ The `[[source]]` and `[[policy.rule]]` tables of all files are
    combined. It is an error if two files set any other key.
 2. Environment variables `MINUTEMAN_SECTION_KEY`, such as `MINUTEMAN_STORE_ETCD_PREFIX`. An unknown one is an error. \
 Separate the items of a
-   list with commas, and write tags as `NAME=VALUE,NAME=VALUE`. Sources and rules can be set only in files.
+   list with commas, and write tags and ports as `NAME=VALUE,NAME=VALUE`. Sources and rules can be set only in files.
 3. `--set node.name=web-1` on the command line.
 
 An error message names the file, the line and the key, and says which values are accepted. \

@@ -31,6 +31,7 @@ Import the dashboard `contrib/grafana/minuteman.json`, and load the [alert rules
 - Counters start at zero with the daemon. Those of traffic start when the VIP or backend enters the kernel's table.
 - The series of a removed VIP or backend end when it has left the kernel's table.
 - The label `service` is a VIP such as `tcp://198.18.0.1:80`, or a name and port such as `foo.marathon:80`.
+  A [port of the host](../how-to/host-port.md) has its VIP's `service`, and its own `local_address` and `local_port`.
 - The other labels of traffic match those of node_exporter's `node_ipvs_*`, so you can join the two.
 - Each backend has eight series, so 10,000 backends behind 1,000 services make 85,000 lines (16 MB). To sum them by service,
   remove `remote_address` and `remote_port` from `api.metrics_labels`. That leaves 13,000 lines (1.8 MB).

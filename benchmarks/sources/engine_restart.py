@@ -35,18 +35,19 @@ _SECONDS: Final = 600.0
 
 
 @contextmanager
-def two_hosts(directory: Path) -> Iterator[tuple[DaemonCluster, Dockerd]]:
+def two_hosts(directory: Path, outsiders: int = 0) -> Iterator[tuple[DaemonCluster, Dockerd]]:
     """The first with an engine; no daemon runs yet. Nothing else mounts cgroups in a guest.
 
     Args:
         directory: An empty one.
+        outsiders: How many further machines are on their network.
     """
     with ExitStack() as stack:
         subprocess.run(["mount", "-t", "cgroup2", "none", "/sys/fs/cgroup"], check=True)
         stack.callback(subprocess.run, ["umount", "/sys/fs/cgroup"], check=True)
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         stack.enter_context(patch.dict(os.environ, PATH=path))
-        cluster = stack.enter_context(DaemonCluster(2, directory))
+        cluster = stack.enter_context(DaemonCluster(2 + outsiders, directory))
         engine = stack.enter_context(open_dockerd(cluster.netns(0)))
         have_read(cluster, [engine])
         yield cluster, engine

@@ -183,7 +183,8 @@ def counted(counts: schema.BackendCounts) -> str:
 
 def _places(vip: schema.VIP) -> str:
     """Where clients reach a VIP without DNS; mirrors ``places`` in web/vips.js."""
-    return ", ".join(f"{vip.protocol}://{format_endpoint(address, vip.port)}" for address in vip.addresses) or vip.vip
+    own = [format_endpoint(address, vip.port) for address in vip.addresses if vip.name]  # otherwise the title has it
+    return ", ".join(f"{vip.protocol}://{place}" for place in (*own, *vip.host_ports)) or vip.vip
 
 
 def _endpoint(backend: schema.Backend) -> str:

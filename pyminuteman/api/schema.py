@@ -443,6 +443,10 @@ class VIP(Struct):
         dict[str, Any],
         described("All settings, with the keys of a VIP file and without secrets."),
     ] = field(default_factory=dict)
+    host_ports: Annotated[
+        list[str],
+        described("The ports of this host that lead to it, such as 10.0.0.1:5000."),
+    ] = field(default_factory=list)
 
 
 class Claimant(Struct):

@@ -139,10 +139,14 @@ def traffic(observation: Observation, labels: tuple[str, ...]) -> Iterator[bytes
 
 
 def _service_name(key: ServiceKey, vips: Mapping[ServiceKey, VIPKey]) -> str:
-    """``foo.marathon:80`` for a named VIP, otherwise ``tcp://198.18.0.1:80``."""
+    """``foo.marathon:80`` for a named VIP, otherwise ``tcp://198.18.0.1:80``. A host port has its VIP's."""
     vip = vips.get(key)
-    name = "" if vip is None else vip_name(vip)
-    return f"{name}:{key.port}" if name else service_text(key)
+    if vip is None:
+        return service_text(key)
+    if isinstance(vip.host, str):
+        return str(vip)
+    name = vip_name(vip)
+    return f"{name}:{vip.port}" if name else service_text(key)
 
 
 def _service_labels(key: ServiceKey) -> dict[str, str]:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Annotated, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.addresses import format_endpoint
 from pyminuteman.api import schema
 from pyminuteman.api.structs import Struct
 from pyminuteman.api.views import lazy_list, mark_view
@@ -81,7 +82,7 @@ class _Kernel(NamedTuple):
     """One VIP's desired kernel rows and their connections."""
 
     services: Sequence[ServiceKey]
-    rows: Mapping[BackendKey, tuple[ServiceKey, Destination]]
+    rows: Mapping[BackendKey, Destination]
     connections: Mapping[tuple[ServiceKey, BackendKey], Connections]
     all_fail: bool
     """No backend passes its health check."""
@@ -118,7 +119,7 @@ class _ViewBuilder:
         return schema.VIP(
             vip=str(key),
             name=name,
-            addresses=[service.key.address for service, _ in resolution.services],
+            addresses=[service.address for service in resolution.own_keys],
             port=key.port,
             protocol=key.protocol.name.lower(),
             scheduler=kernel_scheduler(resolution.vip.settings),
@@ -131,6 +132,7 @@ class _ViewBuilder:
             state=vip_state(resolution),
             dns_name=self.observation.full_name(name) if is_resolved else "",
             settings=shown_settings(resolution.vip.settings, next(checks, None)),
+            host_ports=[format_endpoint(port.address, port.port) for port in resolution.host_ports],
         )
 
     def partly_listed(self, claims: Sequence[Claim]) -> dict[BackendKey, list[str]]:
@@ -154,11 +156,7 @@ class _ViewBuilder:
         self, vip: VIPKey, resolution: Resolution, excluded: Mapping[BackendKey, Exclusion]
     ) -> Iterator[schema.Backend]:
         services = [service.key for service, _ in resolution.services]
-        rows = {
-            BackendKey(row.address, row.port): (service.key, row)
-            for service, destinations in resolution.services
-            for row in destinations
-        }
+        rows = {BackendKey(row.address, row.port): row for _, destinations in resolution.services for row in destinations}
         # Keyed by address and port, because a row's weight may have changed.
         connections = {
             (service, BackendKey(row.address, row.port)): stats.connections
@@ -190,14 +188,10 @@ class _ViewBuilder:
             row = None
         drain = self.drains.get((vip, key)) or self.drains.get((None, key)) or self.host_drain(backend)
         mark = self.weights.get((vip, key)) or self.weights.get((None, key))
-        service = None if row is None else row[0]
-        connections = None if service is None else kernel.connections.get((service, where))
+        pairs = [(service, where) for service in services]  # a host port has the same backends as its VIP
+        connections = [kernel.connections[pair] for pair in pairs if pair in kernel.connections]
         # A backend that is out has no kernel row, but its failed connections still matter.
-        services = services if service is None else [service]
-        outcomes = next(
-            (observation.outcomes[candidate, where] for candidate in services if (candidate, where) in observation.outcomes),
-            None,
-        )
+        outcomes = [observation.outcomes[pair] for pair in pairs if pair in observation.outcomes]
         times = observation.state_times.get(vip)
         agent: Record | None = self.nodes.get(backend.agent) if backend.agent else None
         return schema.Backend(
@@ -206,7 +200,7 @@ class _ViewBuilder:
             agent=backend.agent,
             node="" if agent is None else self.names(agent.id),
             weight=backend.weight,
-            effective_weight=0 if row is None else kernel.weight(key, row[1]),
+            effective_weight=0 if row is None else kernel.weight(key, row),
             state="in" if exclusion is None else "held" if exclusion.held else "out",
             reason="" if exclusion is None else str(exclusion.reason),
             cause="" if exclusion is None else exclusion.reason.label,
@@ -214,8 +208,8 @@ class _ViewBuilder:
             health=self.health(observation.health_of(vip, key)),
             drain=mark_view(drain),
             weight_set=None if mark is None else _set_weight(*mark),
-            connections=None if connections is None else schema.Connections(connections.active, connections.inactive),
-            outcomes=None if outcomes is None else _outcomes(outcomes),
+            connections=_connections(connections) if connections and row is not None else None,
+            outcomes=_outcomes(outcomes) if outcomes else None,
             since=None if times is None else rfc3339(times.of(key)),
             last_check=self.last_check(
                 vip, key, others=kernel.all_fail or (exclusion is not None and exclusion.reason is Reason.UNHEALTHY)
@@ -260,10 +254,17 @@ def _set_weight(weight: int, mark: Override) -> schema.SetWeight:
     return schema.SetWeight(weight, mark.by, rfc3339(mark.at), mark.reason)
 
 
-def _outcomes(outcomes: Outcome) -> schema.Outcomes:
-    latency = outcomes.latency_seconds
+def _connections(counts: Sequence[Connections]) -> schema.Connections:
+    return schema.Connections(sum(one.active for one in counts), sum(one.inactive for one in counts))
+
+
+def _outcomes(outcomes: Sequence[Outcome]) -> schema.Outcomes:
+    latency = outcomes[0].latency_seconds  # the kernel measures it by the backend's address
     return schema.Outcomes(
-        outcomes.opened, outcomes.failed, outcomes.reset, None if latency is None else round(latency * 1000, 3)
+        sum(one.opened for one in outcomes),
+        sum(one.failed for one in outcomes),
+        sum(one.reset for one in outcomes),
+        None if latency is None else round(latency * 1000, 3),
     )
 
 

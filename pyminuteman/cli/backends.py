@@ -95,6 +95,7 @@ def normalize_vip(vip: str) -> str:
 def names_of(vip: dict[str, Any]) -> set[str]:
     """All names that select a VIP on the command line."""
     places = {format_endpoint(address, vip["port"]) for address in vip["addresses"]}
+    places.update(vip.get("host_ports", ()))  # an earlier daemon sends none
     names = {vip["vip"], *places, *(f"{vip['protocol']}://{place}" for place in places)}
     if label := re.fullmatch(r"\w+:///?(.+)@[^@]*:\d+", vip["vip"]):
         names |= {label[1].lower(), f"/{label[1].lower().lstrip('/')}"}  # the label as written in its file
@@ -111,6 +112,7 @@ def backend_lines(backends: Plain, now: datetime) -> Iterator[str]:
     for vip in backends["vips"]:
         at = f" at {', '.join(vip['addresses']) or 'no address'}" if vip["name"] else ""
         yield "  ".join(filter(None, (f"{vip['vip']}{at}", vip["scheduler"], vip.get("dns_name"))))
+        yield from (f"  also at this host's port {place}" for place in vip.get("host_ports", ()))
         yield from (f"  ! all backends are kept in use: {reason}" for reason in vip["failed_open"])
         yield from (f"  {line}" for line in aligned(_backend_row(backend, now) for backend in vip["backends"]))
         if not vip["backends"]:

@@ -31,6 +31,7 @@ from pyminuteman.ipvs import Protocol, ServiceKey
 
 _COLORS: Final = {"ok": "green", "unknown": "yellow", "lost": "red"}
 _DAEMON_SECONDS: Final = 5.0
+_NOT_FROM_OUTSIDE: Final = "The way of outside clients was not tried; 'minuteman status' says if forwarding is off."
 
 
 class _Known(NamedTuple):
@@ -119,8 +120,12 @@ def _ask_daemon(path: Path) -> tuple[list[_Known], list[Any], str]:
             absent = tuple(at for at, row in rows.items() if row["state"] == "out")
             names = frozenset(name for name in names_of(vip) if _parsed(name) is None)
             names |= {f"{scheme}{name}:{vip['port']}" for name in names for scheme in ("", f"{vip['protocol']}://")}
+            ports = vip.get("host_ports", ())  # an earlier daemon sends none
+            notes += [f"This host's port {port} leads to {vip['vip']}. {_NOT_FROM_OUTSIDE}" for port in ports]
             places = (Endpoint(address, vip["port"]) for address in vip["addresses"])
             known += [_Known(vip["protocol"], place, names, absent, tuple(notes)) for place in places]
+            for address, port in map(parse_endpoint, ports):
+                known.append(_Known(vip["protocol"], Endpoint(address, port or 0), backends=absent, notes=tuple(notes)))
         return known, answer["refused"], ""
 
     try:

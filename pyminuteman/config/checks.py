@@ -14,10 +14,12 @@ from urllib.parse import urlsplit
 from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import WILDCARDS, Endpoint, parse_address
 from pyminuteman.api.options import ApiOptions
+from pyminuteman.config.host_ports import why_refused
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.options import HostConfig, HostSettings
+from pyminuteman.host.ports import PortEntry
 from pyminuteman.membership.own_record import checked_tags
 from pyminuteman.plain.fields import Invalid, Place, closest, short
 from pyminuteman.sources.kinds import kind_of
@@ -57,6 +59,7 @@ def check(config: Configuration) -> None:
     _check_ports(config)
     _check_networks(config)
     _check_floating(config)
+    _check_host_ports(config)
 
 
 def remarks(config: Configuration) -> tuple[Remark, ...]:
@@ -180,6 +183,19 @@ def _why_it_cannot_float(config: Configuration, address: str) -> str:
         if addresses is not None and addresses.slot(address) is not None:
             return f"is in names.{key}, so a named VIP could get it"
     return ""
+
+
+def _check_host_ports(config: Configuration) -> None:
+    if config.host.ports and not config.host.setup:
+        raise Invalid(("host", "ports"), "ports cannot be combined with setup = false, which leaves the host alone")
+    own = "" if config.node.bind.address in WILDCARDS else config.node.bind.address
+    for place, target in config.host.ports:
+        try:
+            address, port, vip = PortEntry.parse(place, target)
+        except ValueError as error:
+            raise Invalid(("host", "ports", place), str(error)) from None
+        if reason := why_refused(config, address or own, port, vip):
+            raise Invalid(("host", "ports", place), reason)
 
 
 def _ranges(config: Configuration) -> tuple[tuple[str, AddressRange | None], ...]:

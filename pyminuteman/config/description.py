@@ -26,6 +26,7 @@ def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
     hidden = str if secrets else _without_secrets
     plain = {name: _section(name, getattr(config, name)) for name in KEYS if name != "source" and "." not in name}
     plain["node"]["tags"] = dict(config.node.tags)
+    plain["host"]["ports"] = dict(config.host.ports)
     plain["store"] |= {name: _section(f"store.{name}", getattr(config.store, name)) for name in ("etcd", "limits")}
     plain["store"]["etcd"]["endpoints"] = [hidden(url) for url in config.store.etcd.endpoints]
     plain["policy"]["rule"] = [_section("policy.rule", rule) for rule in config.policy.rules]

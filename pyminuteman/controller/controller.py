@@ -103,6 +103,8 @@ class Controller:
         self._daemons: frozenset[str] = frozenset()
         self._daemons_as_of: object = None
         self._agents: dict[NodeId, tuple[str, ...]] = {}
+        self.host_ports: Callable[[], Mapping[ServiceKey, VIPKey]] = dict
+        """Returns the open ports of this host. Each look asks once the table has the claims, since they can close a port."""
         self._in_kernel: frozenset[ServiceKey] = frozenset()
         self._live: dict[NodeId, tuple[str, ...]] = {}
         self._has_old_claims = False
@@ -286,6 +288,7 @@ class Controller:
         if self._out_at_start and self.overrides.node_drains.keys() - agents.keys() - self.left_drained():
             operator = replace(operator, drained=operator.drained.union(*self._out_at_start.values()))
         yield from self.steering.deciding(results, now, ClusterNews(hosts=hosts, nodes=self._nodes(), operator=operator))
+        self._table.set_host_ports(self.host_ports())
         self._table.set_unknown(self._may_be_wanted(sources))
         self._table.set_removed(dead=self.states.cuts.dead, dismissed=frozenset(self._dismissed))
         state = yield from self._builder.refreshing(self.states.hosts.reach)

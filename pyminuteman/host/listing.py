@@ -47,7 +47,13 @@ class Listing:
             return device.present()
 
     def content(
-        self, firewall: VIPFirewall, addresses: frozenset[str], services: Collection[ServiceKey], *, reread: bool = False
+        self,
+        firewall: VIPFirewall,
+        addresses: frozenset[str],
+        services: Collection[ServiceKey],
+        borrowed: frozenset[str] = frozenset(),
+        *,
+        reread: bool = False,
     ) -> Listed:
         """The sets for these VIPs. What others have is read when an address is new, and with ``reread``."""
         everything = Listed.of(addresses, services)
@@ -71,6 +77,7 @@ class Listing:
             alone = everything.addresses - {port.address for port in everything.ports if port.port}
         else:
             alone = (everything.addresses | self._leased) - self._elsewhere - {port.address for port in direct}
+        alone -= borrowed  # the addresses of host ports, which we do not announce
         others = self._there - self._ours
         passing = Listed.of((), (key for key in others if key.address in alone)).ports
         return Listed(

@@ -8,7 +8,7 @@ from typing import Final, Literal
 from pyminuteman.host.client_sources import USUAL_NETWORKS
 from pyminuteman.host.filter.sets import EngineName as EngineName
 from pyminuteman.host.filter.sets import Parts
-from pyminuteman.plain.readers import address, decimal, many, setting, switch, text, word
+from pyminuteman.plain.readers import address, decimal, many, setting, strings, switch, text, word
 
 DEVICE: Final = "minuteman"
 """The default device name; the predecessors used it too, so their tools still find the device."""
@@ -51,6 +51,9 @@ class HostSettings:
     nodes if they are virtual machines that stand still for snapshots. When a holder dies, its clients then wait that long."""
     source_networks: tuple[str, ...] = USUAL_NETWORKS
     """The networks from which this host's programs get their source addresses for sticky VIPs. The daemon derives them."""
+    ports: tuple[tuple[str, str], ...] = setting((), strings)
+    """Ports of this host that lead to VIPs, for clients that run no node, as in ``"10.0.0.1:5000" = "tcp://198.18.0.10:5432"``.
+    A port without an address is opened at the node's own. The host must forward packets, which the daemon does not turn on."""
 
     @property
     def parts(self) -> Parts:

@@ -84,6 +84,7 @@ class HostSetup:
     Attributes:
         hashed: The VIP addresses whose services tell clients apart by their address, as with ``sh``, ``mh`` or persistence. The
             next change gives this host an address of its own as their client.
+        borrowed: The addresses of host ports. They are never announced or guarded, even while no device has them.
     """
 
     def __init__(
@@ -92,6 +93,7 @@ class HostSetup:
         self.settings = settings
         self.netns = netns = None if netns is None else os.fspath(netns)
         self.hashed: frozenset[str] = frozenset()
+        self.borrowed: frozenset[str] = frozenset()
         self._journal = Journal() if journal is None else journal
         self._lock = threading.Lock()
         self._cache = _Cache()
@@ -297,8 +299,8 @@ class HostSetup:
             changed: list[bool] = []
 
             def restore() -> None:
-                changed.append(firewall.audit(firewall.listed or self._listing.content(firewall, wanted, keys)))
-                firewall.set_to(self._listing.content(firewall, wanted, keys, reread=True))
+                changed.append(firewall.audit(firewall.listed or self._listing.content(firewall, wanted, keys, self.borrowed)))
+                firewall.set_to(self._listing.content(firewall, wanted, keys, self.borrowed, reread=True))
 
             self._run_all(("firewall", restore))
             return any(changed)
@@ -371,7 +373,7 @@ class HostSetup:
         try:
             firewall = self._filter.firewall
             addresses |= self._client_sources()
-            changed = write(firewall, self._listing.content(firewall, addresses, services, reread=reread))
+            changed = write(firewall, self._listing.content(firewall, addresses, services, self.borrowed, reread=reread))
         except HostSetupError as error:
             if self._needs_filter:
                 raise
@@ -399,7 +401,7 @@ class HostSetup:
         if self.addresses is None:
             return
         known = self._present()
-        if new := wanted - known - self._withheld:
+        if new := wanted - known - self._withheld - self.borrowed:
             if self._announcements is not None:
                 self._announcements.remember()
             self._cache.addresses = None

@@ -73,6 +73,8 @@ def _of_services(
     if resolution.vip.backends and not resolution.services:  # a name gets its address with its first backend
         yield "unaddressed", f"{key} has no address; see names.ipv4_range and names.ipv6_range"
     for service, rows in resolution.services:
+        if service.key in resolution.host_ports:
+            continue  # the VIP works without it, and the status has its faults
         if service.key not in managed:
             yield "refused", f"{key}: {service.key.address} is not managed here; see ipvs.managed and ipvs.exclude"
         elif service.key in kernel.foreign:

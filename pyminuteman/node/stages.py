@@ -41,6 +41,7 @@ from pyminuteman.node.common_settings import CommonSettings
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.fresh_checks import answer_questions
 from pyminuteman.node.host_fault_watch import host_fault_problems, watch_host_faults
+from pyminuteman.node.host_ports import HostPorts
 from pyminuteman.node.isolation_watch import watch_isolation
 from pyminuteman.node.node import Node, Parts
 from pyminuteman.node.notices import Notices, name_collisions
@@ -243,7 +244,11 @@ async def start(
     if not request.is_program:  # a program sets its VIPs itself in every run
         await parts.pushes.restore()
         stack.push_async_callback(_empty_if_left, parts.pushes, cluster)
+    ports = stack.enter_context(closing(HostPorts(loop.runner, lambda: parts.configurator.config)))
+    loop.runner.controller.host_ports = ports.reserve
+    parts.status.reporters.append(ports.problems)
     nursery = await stack.enter_async_context(open_background())
+    nursery.start_soon(ports.run)
     _start_loop(nursery, parts, loop.fake_checks, is_program=request.is_program)
     _start_beside_loop(nursery, request.config, host, loop, interfaces)
     if interfaces.floating is not None:

@@ -123,6 +123,8 @@ class DesiredState:
     dismissed: frozenset[BackendKey] = frozenset()
     """Backends whose claims have recently been dropped on purpose, or that served as a last resort while they were stopping.
     Removing them is not held back."""
+    host_ports: Mapping[ServiceKey, VIPKey] = field(default_factory=dict)
+    """The open ports of this host, each with the VIP that it leads to. That VIP may be missing."""
 
     def may_want(self, key: ServiceKey) -> bool:
         """Whether a service that is not desired may still be wanted, and so must stay."""
@@ -153,6 +155,7 @@ class DesiredTable:
         self.masquerading = Masquerading()
         """To be set before the first refresh."""
         self._host_addresses: frozenset[str] = frozenset()
+        self._host_ports: Mapping[ServiceKey, VIPKey] = {}
         self._book = AddressBook() if book is None else book
         self._adjustments = Adjustments()
         self._vips: dict[VIPKey, VIP] = {}
@@ -277,6 +280,12 @@ class DesiredTable:
             self._backends.pop(key, None)
             self._join(key)
 
+    def set_host_ports(self, ports: Mapping[ServiceKey, VIPKey]) -> None:
+        """Set :attr:`DesiredState.host_ports`."""
+        if ports != self._host_ports:
+            self._dirty.update(key for _, key in ports.items() ^ self._host_ports.items() if key in self._vips)
+            self._host_ports = dict(ports)
+
     def set_near(self, near: Mapping[str, frozenset[str]]) -> None:
         """Set :attr:`Conditions.near`."""
         if near != self._near:
@@ -328,7 +337,11 @@ class DesiredTable:
         """The services that a VIP has, or would have with backends of each family."""
         host = key.host
         addresses = [host] if isinstance(host, str) else [self._book.address(host, family) for family in self._book.families]
-        return [ServiceKey(key.protocol, address, key.port) for address in addresses if address is not None]
+        own = [ServiceKey(key.protocol, address, key.port) for address in addresses if address is not None]
+        return own + self._ports_of(key)
+
+    def _ports_of(self, key: VIPKey) -> list[ServiceKey]:
+        return [port for port, vip in self._host_ports.items() if vip == key]
 
     def claims_on(self, key: VIPKey) -> Sequence[Claim]:
         return self._claims.get(key, ())
@@ -428,6 +441,8 @@ class DesiredTable:
             is_running = before is not None or not self._has_refreshed  # a restart repeats no slow start
             resolution = self._slow_starts.apply(resolution, self.own_addresses, is_running=is_running)
             resolution = without_lossy_ops(resolution, self.masquerading, here)
+            if ports := self._ports_of(key):
+                resolution = _with_host_ports(resolution, ports)
             if before is not None:
                 resolution = _reuse_unchanged(before, resolution)
             if resolution is not before:
@@ -457,9 +472,10 @@ class DesiredTable:
         known = before.services, before.resolutions, before.names, before.conflicts, before.unaddressed
         dead, dismissed = self._removed
         removed = dead, dismissed.union(*self._stopped.values()) if self._stopped else dismissed
-        if all(map(is_, parts, known)) and self._unknown == before.unknown and removed == (before.dead, before.dismissed):
+        rest = self._unknown, *removed, self._host_ports
+        if all(map(is_, parts, known)) and rest == (before.unknown, before.dead, before.dismissed, before.host_ports):
             return before
-        return DesiredState(*parts, self._unknown, *removed)
+        return DesiredState(*parts, *rest)
 
     def _update_names(self, names: Iterable[VIPName]) -> None:
         """Update the DNS records, removals first, since a DNS name may pass from one VIP name to another."""
@@ -481,7 +497,7 @@ class DesiredTable:
 
     def _record(self, name: VIPName) -> NameRecord:
         keys = self._by_name[name]
-        services = {service.key for key in keys for service, _ in self._resolutions[key].services}
+        services = {service for key in keys for service in self._resolutions[key].own_keys}
         places = sorted({(service.family, service.address) for service in services})
         ports = sorted({(key.protocol, key.port) for key in keys})
         return NameRecord(tuple(address for _, address in places), tuple(ports))
@@ -555,6 +571,17 @@ def _with_hosts(vip: VIP, addresses: frozenset[str]) -> VIP:
     return vip.with_backends(
         one if one.agent or one.address not in addresses else replace(one, agent=one.address) for one in vip.backends
     )
+
+
+def _with_host_ports(resolution: Resolution, ports: Iterable[ServiceKey]) -> Resolution:
+    """Give each port a copy of the VIP's service of its address family."""
+    copies = [
+        (replace(service, key=port), rows)
+        for port in ports
+        for service, rows in resolution.services
+        if service.key.family == port.family
+    ]
+    return replace(resolution, services=(*resolution.services, *copies), host_ports=tuple(one.key for one, _ in copies))
 
 
 def _claimants_by_backend(claims: Sequence[Claim]) -> dict[BackendKey, frozenset[str]]:

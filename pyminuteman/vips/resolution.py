@@ -238,11 +238,12 @@ class Conditions:
 
 @dataclass(frozen=True, slots=True)
 class Resolution:
-    """A VIP as the kernel should hold it: at most one service per address family.
+    """A VIP as the kernel should hold it: at most one service per address family, and one for each host port.
 
     Attributes:
         slow_starts: The backends that are in a slow start, each with the percentage of its weight that it has reached.
         why_without_ops: The message for an operator if this host leaves out the VIP's flag ``ops``.
+        host_ports: Those of the services that are at ports of this host.
     """
 
     vip: VIP
@@ -251,6 +252,12 @@ class Resolution:
     failed_open: tuple[FailedOpen, ...] = ()
     slow_starts: tuple[tuple[BackendKey, int], ...] = ()
     why_without_ops: str = ""
+    host_ports: tuple[ServiceKey, ...] = ()
+
+    @property
+    def own_keys(self) -> list[ServiceKey]:
+        """The services at the VIP's own addresses."""
+        return [service.key for service, _ in self.services if service.key not in self.host_ports]
 
 
 def resolve(vip: VIP, book: AddressBook, conditions: Conditions) -> Resolution:

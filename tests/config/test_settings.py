@@ -79,7 +79,7 @@ def dotted(table: dict[str, Any], within: str = "") -> set[str]:
     for key, value in table.items():
         name = f"{within}.{key}".removeprefix(".")
         rows = value if isinstance(value, list) else [value]
-        if name != "node.tags" and rows and all(isinstance(row, dict) for row in rows):
+        if name not in {"node.tags", "host.ports"} and rows and all(isinstance(row, dict) for row in rows):
             found = found.union(*(dotted(row, name) for row in rows))
         else:
             found.add(name)

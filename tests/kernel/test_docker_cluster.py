@@ -27,6 +27,7 @@ from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage
 from benchmarks.sources.engine_restart import two_hosts
 from pyminuteman.host.filter.containers import remove_rules
 from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.conftest import ROOT
@@ -264,4 +265,41 @@ def test_a_container_that_dies_behind_dockers_proxy_is_passed_over(tmp_path: Pat
         until(lambda: answers() == {"web1", "web2"}, partial(cluster.log, CLIENT))
         cluster.signal(CLIENT, signal.SIGTERM)
         cluster.wait_ended(CLIENT, 120)
+        engine.remove_all()
+
+
+@pytest.mark.kernel(timeout=1200)
+def test_an_outside_client_reaches_containers_at_another_hosts_port_while_one_is_killed(tmp_path: Path) -> None:
+    with two_hosts(tmp_path, outsiders=1) as (cluster, engine):
+        with (cluster.directory(CLIENT) / "config.toml").open("a") as file:
+            file.write('[host.ports]\n"80" = "tcp://web@docker:80"\n')
+        for node in range(2):
+            with (cluster.directory(node) / "config.toml").open("a") as file:
+                file.write('[names]\nipv4_range = "11.1.0.1-11.1.255.254"\n')
+        with cluster.namespaces.inside(CLIENT):
+            write_sysctl("net.ipv4.ip_forward", "1")
+        cluster.start(range(2))
+        for name in ("web1", "web2"):
+            engine.run(name, {"minuteman.vip": "tcp://web:80", "minuteman.scheduler": "rr"}, "-p", "80")
+
+        def connect() -> socket.socket:
+            with cluster.namespaces.inside(2):
+                return socket.create_connection((cluster.address(CLIENT), 80), timeout=20)
+
+        def who() -> str:
+            with suppress(OSError), connect() as connection:
+                return answer(connection, b"".join(HALVES))
+            return "nobody"
+
+        until(lambda: {who() for _ in range(4)} == {"web1", "web2"}, partial(cluster.log, CLIENT), 120)
+        with ThreadPoolExecutor() as pool:
+            killed = pool.submit(engine.docker, "kill", "web1")
+            while not killed.done():
+                connect().close()  # a request that the container has already accepted would die with it
+                time.sleep(1 / RATE)
+            killed.result()
+        assert {who() for _ in range(20)} == {"web2"}
+        for node in range(2):
+            cluster.signal(node, signal.SIGTERM)
+            cluster.wait_ended(node, 120)
         engine.remove_all()

@@ -24,7 +24,10 @@ function counted(numbers) {
 }
 
 // Where clients reach a VIP without DNS.
-const places = (vip) => vip.addresses.map((address) => `${vip.protocol}://${addressOf({ address, port: vip.port })}`).join(", ") || vip.vip;
+function places(vip) {
+  const own = vip.name ? vip.addresses.map((address) => addressOf({ address, port: vip.port })) : []; // otherwise the title has it
+  return [...own, ...(vip.host_ports ?? [])].map((place) => `${vip.protocol}://${place}`).join(", ") || vip.vip;
+}
 
 const titleOf = (backend) => (backend.name ? `${addressOf(backend)} (${backend.name})` : addressOf(backend));
 
@@ -113,7 +116,7 @@ class Line {
     setMark(this.mark, vip.state);
     setText(this.name, vip.name || vip.vip);
     set(this.name, "title", vip.name || vip.vip);
-    setText(this.address, vip.name ? places(vip) : "");
+    setText(this.address, vip.name || vip.host_ports?.length ? places(vip) : "");
     setText(this.dnsName, vip.dns_name ?? "");
     this.dns.hidden = !vip.dns_name;
     setText(this.counts, counted(vip.counts));

@@ -45,7 +45,7 @@ def vip_lines(backends: Plain, *, wide: bool) -> Iterator[str]:
             (
                 vip["vip"],
                 *(states.count(state) for state in ("in", "held", "out")),
-                ",".join(vip["addresses"]) or "none",
+                ",".join([*vip["addresses"], *vip.get("host_ports", ())]) or "none",  # an earlier daemon sends no ports
                 ",".join(vip["sources"]) or "-",
                 *((vip["scheduler"], ",".join(vip["claimed_by"]) or "-") if wide else ()),
             )

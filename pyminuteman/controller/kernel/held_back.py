@@ -58,15 +58,21 @@ class Unsettled:
     """The services that are not desired but may still be wanted (:attr:`DesiredState.unknown`).
 
     ``named`` holds the services desired at some time since startup. If one is no longer desired, it was withdrawn on purpose.
+    So were the host ports in ``closed``.
     """
 
-    def __init__(self, state: DesiredState | None = None, named: Container[ServiceKey] = ()) -> None:
+    def __init__(
+        self, state: DesiredState | None = None, named: Container[ServiceKey] = (), closed: Container[ServiceKey] = ()
+    ) -> None:
         self._state = DesiredState() if state is None else state
         self._desired = {service.key for service in self._state.services} if self._state.unknown else set()
         self._named = named
+        self._closed = closed
 
     def __contains__(self, key: ServiceKey) -> bool:
         if not self._state.may_want(key) or key in self._desired:
+            return False
+        if key in self._closed:
             return False
         return key in self._state.unknown or key not in self._named
 

@@ -32,6 +32,7 @@ class HostChanges(Protocol):
     """The part of :class:`pyminuteman.host.setup.HostSetup` that is used here. Calls block."""
 
     hashed: frozenset[str]
+    borrowed: frozenset[str]
 
     def before_ipvs(self, addresses: Iterable[str], services: Iterable[ServiceKey]) -> None:
         """Withdraw addresses that are gone."""
@@ -47,6 +48,7 @@ class _Update(NamedTuple):
     services: frozenset[ServiceKey]
     audit: bool
     then: Callable[[], object]
+    borrowed: frozenset[str]
 
 
 class HashedAddresses:
@@ -107,7 +109,13 @@ class HostFollower:
         return self._done, self._doing, frozenset() if self._next is None else self._next.services
 
     def follow(
-        self, services: frozenset[ServiceKey], *, audit: bool, then: Callable[[], object], hashed: frozenset[str] = frozenset()
+        self,
+        services: frozenset[ServiceKey],
+        *,
+        audit: bool,
+        then: Callable[[], object],
+        hashed: frozenset[str] = frozenset(),
+        borrowed: frozenset[str] = frozenset(),
     ) -> None:
         """Queue an update of the host to announce exactly these services; ``audit`` also repairs other programs' changes.
 
@@ -118,7 +126,7 @@ class HostFollower:
             then()
             return
         self._hashed = hashed
-        self._next = _Update(services, audit or (self._next is not None and self._next.audit), then)
+        self._next = _Update(services, audit or (self._next is not None and self._next.audit), then, borrowed)
         if self._idle.is_set():
             self._idle = trio.Event()
         self._wake.set()
@@ -139,7 +147,7 @@ class HostFollower:
             self._doing = update.services
             self._host.hashed = self._hashed
             errors = await trio.to_thread.run_sync(
-                partial(self.apply, update.services, audit=update.audit), limiter=self._limiter
+                partial(self.apply, update.services, audit=update.audit, borrowed=update.borrowed), limiter=self._limiter
             )
             self._failures = self._failures + 1 if errors else 0
             self._on_errors(errors)
@@ -150,8 +158,11 @@ class HostFollower:
             if self._next is None:
                 self._idle.set()
 
-    def apply(self, services: Iterable[ServiceKey], *, audit: bool = False) -> tuple[str, ...]:
+    def apply(
+        self, services: Iterable[ServiceKey], *, audit: bool = False, borrowed: frozenset[str] = frozenset()
+    ) -> tuple[str, ...]:
         """Make all host calls, even if some fail, and return the errors. Blocks."""
+        self._host.borrowed = borrowed
         ordered = sorted(services, key=lambda key: key.packed)
         addresses = {key.address for key in ordered if not key.mark}
         errors: list[str] = []

@@ -6,6 +6,7 @@
 4. While neither the disk nor a spare directory takes it, no service is added; existing ones are still maintained.
 5. It also keeps notes for :mod:`~pyminuteman.controller.kernel.consent`, and the DNS names of the services, which
    a kept service needs after a restart. Earlier releases ignore the notes, and write none.
+6. It marks the services at host ports, which no managed network covers, so that they are removed after their setting.
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ class Ledger:
         self.of_last_boot: frozenset[ServiceKey] = frozenset()
         self.confirmations: frozenset[str] = frozenset()
         self.names: Mapping[str, NameRecord] = {}
+        self.host_ports: frozenset[ServiceKey] = frozenset()
         self._authors: dict[ServiceKey, Author] = {}
         self._is_written = True
         if path is not None:
@@ -96,6 +98,10 @@ class Ledger:
             self._is_written = False
         self.names = names
 
+    def note_host_ports(self, ports: Iterable[ServiceKey]) -> None:
+        """Note the open host ports, before they are added. One that has closed stays noted while it is in the ledger."""
+        self.host_ports = (self.host_ports & self._keys).union(ports)
+
     def add(self, keys: Iterable[ServiceKey]) -> None:
         """Record services before they are created. On :class:`LedgerError` they are not recorded."""
         self._write(self._keys | frozenset(keys))
@@ -126,6 +132,8 @@ class Ledger:
                 raise ValueError(f"version {plain['version']!r:.20} is not {_VERSION}")
             if plain["boot"] == self._boot:
                 self._read_notes(plain)
+                if "host_ports" in plain:
+                    self.host_ports = _keys(plain["host_ports"])
                 return _keys(plain)
             with suppress(ValueError, TypeError, KeyError, StructError):
                 self.of_last_boot = _keys(plain)
@@ -152,6 +160,8 @@ class Ledger:
             by_author.setdefault(self._authors[key], []).append(key.packed.hex())
         if by_author:
             plain["authors"] = [{**author._asdict(), "services": sorted(by_author[author])} for author in sorted(by_author)]
+        if ports := self.host_ports & keys:
+            plain["host_ports"] = {"services": sorted(key.packed.hex() for key in ports)}
         if self.confirmations:
             plain["confirmations"] = sorted(self.confirmations)
         if self.names:

@@ -106,7 +106,7 @@ class Reconciler:
         self.second_chance = second_chance
         self.settled = trio.Event()
         """Set once the first desired state was applied, was held back, or failed."""
-        self._kernel = KernelSync(ledger, options, adoptions, None if resets is None else resets.note)
+        self._kernel = KernelSync(ledger, options, adoptions, None if resets is None else resets.note, has_host_ports=not name)
         self._shortcuts, self._rules, self._resets = shortcuts, rules, resets
         self._next_options = options
         self._reporter = StatusReporter(name, emit)
@@ -368,13 +368,15 @@ class Reconciler:
             self._follow(done, state, audited=audited)
         else:
             then = partial(self._follow, done, state, audited=audited)
-            self._host.follow(done.served, audit=audited, then=then, hashed=self._hashed.follow(state.resolutions))
+            hashed = self._hashed.follow(state.resolutions)
+            self._host.follow(done.served, audit=audited, then=then, hashed=hashed, borrowed=done.borrowed)
 
     def _follow(self, done: SyncResult, state: DesiredState, *, audited: bool) -> None:
         """Look after connections and publish names, now that the host has caught up with a sync."""
-        for follower in (self.second_chance, self._shortcuts):
-            if follower is not None:
-                follower.follow(state, done.served, audit=audited)
+        if self.second_chance is not None:
+            self.second_chance.follow(state, done.served, audit=audited)
+        if self._shortcuts is not None:
+            self._shortcuts.follow(state, done.served, audit=audited, borrowed=done.borrowed)
         if done.leaving:
             self._wake.set()  # withdrawn services can be removed now
         self._published = with_names_of(self._published, state, done.kept)
@@ -428,4 +430,5 @@ class Reconciler:
     async def _announce(self, services: frozenset[ServiceKey]) -> None:
         """Update the host directly, since its follower task has stopped."""
         if self._host is not None:
-            await trio.to_thread.run_sync(self._host.apply, services, limiter=self._limiter)
+            apply = partial(self._host.apply, services, borrowed=self._kernel.borrowed(services))
+            await trio.to_thread.run_sync(apply, limiter=self._limiter)

@@ -48,7 +48,7 @@ def _shortcuts(resolution: Resolution) -> frozenset[_Shortcut]:
 class Shortcuts:
     """Follows the reconciler of the host's own namespace. ``write_rules`` asks for ``rules`` to be checked and written.
 
-    Without ``for_containers``, it asks for nothing on behalf of containers, and ``rules`` has only its fixed addresses.
+    Without ``for_containers``, it asks for nothing on behalf of containers, and ``rules`` serves only outside clients.
     """
 
     def __init__(self, rules: ReplyRules, write_rules: Callable[[], object], *, for_containers: bool = True) -> None:
@@ -60,7 +60,9 @@ class Shortcuts:
         self._changed = trio.Event()
         self._problems = Problems()
 
-    def follow(self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool) -> None:
+    def follow(
+        self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool, borrowed: frozenset[str] = frozenset()
+    ) -> None:
         """Note a state that the kernel and the host have. ``audit`` also repairs what other programs have changed."""
         resolutions = state.resolutions if self._for_containers else self._resolutions
         old, new = differing(self._resolutions, resolutions)
@@ -72,7 +74,7 @@ class Shortcuts:
             self._changed.set()
         if audit or served is not self._served or _vips(before) != _vips(after):
             self._served = served
-            self._rules.want(_vips(self._shortcuts), served)
+            self._rules.want(_vips(self._shortcuts), served, borrowed)
             self._write_rules()
 
     def status(self) -> list[StepStatus]:

@@ -10,6 +10,7 @@
 6. After a clean sync, the next covers only changed, leaving and draining services, with the same result as a full one. Audits,
    failures and global changes cause a full sync.
 7. The host learns which services are adopted before it hears of them otherwise (:mod:`pyminuteman.host.adoptions`).
+8. In the host's own table, a host port counts as managed until its service is gone. Closing one is never held back.
 """
 
 from __future__ import annotations
@@ -67,6 +68,7 @@ class SyncResult:
         kept: Served services that are not desired.
         leaving: Whether removed services are waiting for the host to withdraw them.
         failure: The error, if the sync was incomplete.
+        borrowed: The addresses of the served host ports. They are the host's own.
     """
 
     made: ApplyReport
@@ -79,6 +81,7 @@ class SyncResult:
     leaving: bool = False
     losses: Losses = Losses()  # noqa: RUF009 - it is immutable
     failure: IPVSError | LedgerError | None = None
+    borrowed: frozenset[str] = frozenset()
 
 
 class _Part(NamedTuple):
@@ -126,8 +129,12 @@ class KernelSync:
         options: ReconcilerOptions,
         adoptions: Adoptions | None = None,
         on_cut: Callable[[Sequence[Connection], bool], object] | None = None,
+        *,
+        has_host_ports: bool = False,
     ) -> None:
         self.options = options
+        self._has_host_ports = has_host_ports
+        self._closed_ports: frozenset[ServiceKey] = frozenset()
         self._on_cut = on_cut
         self._ledger = ledger
         self._adoptions = adoptions
@@ -165,8 +172,15 @@ class KernelSync:
     def ledger_problem(self) -> str:
         return self._ledger.problem
 
+    def borrowed(self, services: frozenset[ServiceKey]) -> frozenset[str]:
+        """The addresses of the host ports among these services."""
+        return frozenset(key.address for key in self._ledger.host_ports & services)
+
+    def _is_managed(self, key: ServiceKey) -> bool:
+        return key in self.options.services or key in self._ledger.host_ports
+
     def is_ours(self, key: ServiceKey) -> bool:
-        if key not in self.options.services:
+        if not self._is_managed(key):
             return False
         return self.options.adopt == "everything" or key in self._ledger or key in self._fresh
 
@@ -179,7 +193,10 @@ class KernelSync:
 
     def expect(self, state: DesiredState) -> None:
         """Record the drain times of the state's services, for when they are removed."""
-        self._unsettled = Unsettled(state, self._drains)
+        if self._has_host_ports:
+            self._ledger.note_host_ports(state.host_ports)
+            self._closed_ports = self._ledger.host_ports.difference(state.host_ports)
+        self._unsettled = Unsettled(state, self._drains, self._closed_ports)
         default, (was_default, known) = self.options.drain_seconds, self._expected
         self._dead = state.dead
         before, changed = differing(known if default == was_default else {}, state.resolutions)
@@ -245,6 +262,8 @@ class KernelSync:
         """The part that changed since the last clean sync; None if a full sync is needed."""
         if last.options is not self.options or last.state.unknown != state.unknown or last.state.is_partial or state.is_partial:
             return None
+        if last.state.host_ports != state.host_ports:
+            return None
         old, new = differing(last.state.resolutions, state.resolutions)
         desired = dict(chain.from_iterable(resolution.services for resolution in new.values()))
         changed = {service.key for resolution in old.values() for service, _ in resolution.services}
@@ -264,7 +283,7 @@ class KernelSync:
         confirmed: Shrinkage | None,
     ) -> _Intent:
         current = part.of(table.snapshot(audit=reading))
-        there = {service.key: service for service in current if service.key in self.options.services}
+        there = {service.key: service for service in current if self._is_managed(service.key)}
         services, foreign, fresh = self._classify(part.desired, current, there.keys())
         keys = {service.key for service in services}
         leaving: Services = {
@@ -304,7 +323,7 @@ class KernelSync:
         )
 
     def _may_shrink(self, key: ServiceKey) -> bool:
-        if self._consent.is_confirmed(key):
+        if key in self._closed_ports or self._consent.is_confirmed(key):
             return True
         return self._consent.is_ordered(key) and not self.options.guards_orders
 
@@ -373,6 +392,7 @@ class KernelSync:
             leaving=not ours <= served,
             losses=losses,
             failure=failure or ledger_error,
+            borrowed=self.borrowed(self._served),
         )
         if done.failure is None and losses.held is None and report.attempts == 1:
             self._last = _LastSync(state, self.options, frozenset(ours - served | draining))
@@ -414,7 +434,7 @@ class KernelSync:
         fresh: list[ServiceKey] = []
         for service, rows in desired.items():
             key = service.key
-            if key not in self.options.services:
+            if not self._is_managed(key) or key in self._closed_ports:
                 continue
             if key not in self._ledger:
                 if self.options.adopt == "no" and key in there and not self._is_recognised(service, rows, current):

@@ -225,7 +225,7 @@ def _unmanaged(node: NodeRunner) -> tuple[str, ...]:
     if own is None or own.status.services >= len(state.services):  # as nearly always, which saves the search
         return ()
     excluded = Scope.networks(*own.options.exclude) if own.options.exclude else ()
-    keys = (service.key for service in state.services)
+    keys = (service.key for service in state.services if service.key not in state.host_ports)
     return tuple(str(key) for key in keys if key not in own.options.services and key not in excluded)
 
 

@@ -10,6 +10,7 @@ from pyminuteman._system.lookup import addresses_of
 from pyminuteman.addresses import Contact, Endpoint
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.doctor.clock import ClockWatch, check_synchronised
+from pyminuteman.host.doctor.host_ports import check_host_ports
 from pyminuteman.host.doctor.limits import all_limits, check_idle_connections, check_iptables, check_shared_backends
 from pyminuteman.host.doctor.managers import check_managers
 from pyminuteman.host.doctor.network_settings import (
@@ -138,6 +139,7 @@ def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Itera
     if options.managed:
         yield "network.arp", lambda: [check_vip_networks(options.managed, netns, floating=floating)]
     yield "network.floating", lambda: check_floating(options.host, netns)
+    yield "network.host_ports", lambda: check_host_ports(options.host, options.bind, netns)
     forward = options.host.forward
     yield "network.firewall", lambda: check_firewall(options.managed, forward=forward, netns=netns, floating=floating)
     yield "limits", lambda: all_limits(options.nodes, netns)

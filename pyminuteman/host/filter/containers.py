@@ -59,13 +59,17 @@ class ReplyRules:
     """
 
     def __init__(self, outside: Iterable[str] = ()) -> None:
-        self._outside = frozenset(map(canonical_address, outside))
+        self._outside = self._fixed = frozenset(map(canonical_address, outside))
         self._wanted: tuple[frozenset[str], Iterable[ServiceKey]] | None = None
         self._written: dict[int, set[str]] = {}
         """The addresses that should still have their rule, by IP version. A version is missing until it has been read."""
 
-    def want(self, vips: frozenset[str], served: frozenset[ServiceKey]) -> None:
-        """Note the VIP addresses that have a container of this host as a backend, and all our services in the kernel."""
+    def want(self, vips: frozenset[str], served: frozenset[ServiceKey], borrowed: frozenset[str] = frozenset()) -> None:
+        """Note the VIP addresses that have a container of this host as a backend, and all our services in the kernel.
+
+        ``borrowed`` has the addresses of host ports, whose clients are outside too.
+        """
+        self._outside = self._fixed | borrowed
         self._wanted = vips, served
 
     def restore(self) -> bool:

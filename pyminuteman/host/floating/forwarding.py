@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from pyminuteman.host.floating.arp import sysctl_of
 from pyminuteman.host.sysctls import how_to_set, read_sysctl
+
+PORTS_HANG: Final = (
+    "outside clients of host.ports hang unless the backend is a program of this host, although a test here works"
+)
+MAKES_A_ROUTER: Final = "Forwarding makes this host a router, so limit it in the firewall"
 
 
 def why_not_forwarding(address: str, devices: Iterable[str] = ()) -> str:

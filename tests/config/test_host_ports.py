@@ -1,0 +1,63 @@
+"""The table host.ports, beside the other settings."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from pyminuteman.cli.doctor.config import host_check_options, options_of
+from pyminuteman.config.changes import in_force, restart_needed
+from pyminuteman.config.description import describe
+from pyminuteman.config.document import read_config
+from pyminuteman.config.settings import Configuration
+from pyminuteman.plain.fields import Invalid
+
+WEB = "tcp://198.18.0.1:80"
+
+
+def read(ports: dict[str, str], bind: str = "10.0.0.1:7946", **host: Any) -> Configuration:
+    tables = {"node": {"bind": bind}, "cluster": {"insecure": True}, "ipvs": {"managed": ["198.18.0.0/15"]}}
+    return read_config({**tables, "host": {"ports": ports, **host}})
+
+
+@pytest.mark.parametrize("bind", ["10.0.0.1", "0.0.0.0"])  # noqa: S104 - nothing is bound
+def test_ports_are_described_reloaded_and_given_to_doctor(bind: str) -> None:
+    ports = {"80": "tcp://web@docker:80", "10.0.0.2:5000": WEB, "[fd00::1]:53": "udp://[fd01::1]:53"}
+    before, after = read({}, bind), read(ports, bind)
+    assert describe(after)["host"]["ports"] == ports
+    assert restart_needed(before, after) == ()
+    assert dict(in_force(before, after).host.ports) == ports
+    assert dict(host_check_options(options_of(after)).host.ports) == ports
+
+
+@pytest.mark.parametrize(
+    ("place", "vip", "words"),
+    [
+        ("*:80", WEB, "all addresses"),
+        (":80", WEB, "all addresses"),
+        ("0.0.0.0:80", WEB, "unspecified"),
+        ("127.0.0.1:80", WEB, "loopback"),
+        ("[::1]:80", "tcp://web@docker:80", "loopback"),
+        ("80-90", WEB, "one port"),
+        ("0", WEB, "one port"),
+        ("10.0.0.1", WEB, "one port"),
+        ("22", WEB, "guarded_ports"),
+        ("7946", WEB, "daemon's own"),
+        ("80", "tcp://[fd01::1]:80", "another address family"),
+        ("[fd00::1]:80", WEB, "another address family"),
+        ("198.18.0.2:80", WEB, "ipvs.exclude"),
+        ("80", "web", "is not a VIP"),
+        ("80", "sctp://198.18.0.1:80", "TCP or UDP"),
+    ],
+)
+def test_what_could_not_work_is_refused(place: str, vip: str, words: str) -> None:
+    with pytest.raises(Invalid) as caught:
+        read({place: vip})
+    assert caught.value.place == ("host", "ports", place)
+    assert words in caught.value.reason
+
+
+def test_ports_need_the_set_up_of_the_host() -> None:
+    with pytest.raises(Invalid, match="setup = false"):
+        read({"80": WEB}, setup=False)

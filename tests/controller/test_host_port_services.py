@@ -1,0 +1,94 @@
+"""A host port is one more service of its VIP, and is ours until it is gone."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
+from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.ipvs import IPVSTable, Service, ServiceKey
+from pyminuteman.ipvs.records import Command
+from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.resolution import Reach
+
+WEB = VIPKey.parse("tcp://web@docker:80")
+PORT = ServiceKey.tcp("10.0.0.1", 5000)
+BACKENDS = tuple(Backend(f"10.0.1.{last}", 8080) for last in range(1, 21))
+
+
+class Run:
+    """One run of a node that has the VIP and its port."""
+
+    def __init__(self, kernel: FakeKernel, ledger: Path | None = None, *, is_host: bool = True) -> None:
+        options = ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0, max_loss_percent=10)
+        self.programmer = KernelSync(Ledger(ledger), options, has_host_ports=is_host)
+        self.table = IPVSTable(scope=self.programmer.scope, drain=self.programmer.drain_policy, backend=kernel)
+        self.desired = DesiredTable()
+        self.desired.put(WEB, [Claim(VIP(WEB, BACKENDS))])
+        self.desired.set_host_ports({PORT: WEB})
+
+    def sync(self) -> SyncResult:
+        return self.programmer.carry_out(self.table, self.desired.refresh(lambda _: Reach.UP), audit=False, now=0)
+
+    def has_port(self) -> bool:
+        return PORT in {service.key for service in self.table.snapshot()}
+
+
+def test_a_port_has_the_rows_of_its_family_and_stays_out_of_dns() -> None:
+    desired = Run(FakeKernel()).desired
+    ports = {PORT: WEB, ServiceKey.tcp("fd00::1", 80): WEB}
+    desired.set_host_ports(ports)
+    state = desired.refresh(lambda _: Reach.UP)
+    (own, rows), (port, copies) = state.services.items()
+    assert (port.key, copies) == (PORT, rows)
+    assert [record.addresses for record in state.names.values()] == [(own.key.address,)]
+    desired.set_host_ports(dict(ports))
+    assert desired.refresh(lambda _: Reach.UP) is state
+
+
+def test_another_namespace_gets_no_port() -> None:
+    run = Run(FakeKernel(), is_host=False)
+    assert len(run.sync().served) == 1
+    assert not run.has_port()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_closing_a_port_waits_for_no_source_and_no_confirmation(tmp_path: Path, restarts: bool) -> None:
+    kernel, ledger = FakeKernel(), tmp_path / "ledger.json"
+    run = Run(kernel, ledger)
+    assert run.sync().borrowed == {PORT.address}
+    if restarts:
+        run = Run(kernel, ledger)
+    run.desired.set_host_ports({})
+    run.desired.set_unknown([None])
+    assert not run.sync().borrowed
+    assert not run.has_port()
+    assert "host_ports" not in ledger.read_text()
+
+
+@pytest.mark.parametrize("unknown", [[WEB], []], ids=["unreadable", "held back"])
+def test_a_port_is_kept_with_its_vip_until_it_is_closed(unknown: list[VIPKey]) -> None:
+    run = Run(FakeKernel())
+    run.sync()
+    run.desired.put(WEB, [])
+    run.desired.set_unknown(unknown)
+    assert PORT in run.sync().kept
+    run.desired.set_host_ports({})
+    run.sync()
+    assert not run.has_port()
+
+
+def test_the_service_of_another_program_is_left_alone() -> None:
+    kernel = FakeKernel()
+    kernel.carry_out(Command.ADD_SERVICE, Service.tcp(PORT.address, PORT.port).packed)
+    run = Run(kernel)
+    assert run.sync().foreign == (PORT,)
+    run.desired.set_host_ports({})
+    run.sync()
+    assert run.has_port()

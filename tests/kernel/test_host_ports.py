@@ -1,0 +1,290 @@
+"""A machine without a daemon reaches VIPs at ports of a host's own addresses."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.host.doctor.host_ports import check_host_ports
+from pyminuteman.host.findings import Severity
+from pyminuteman.host.options import HostSettings
+from pyminuteman.host.sysctls import read_sysctl, write_sysctl
+from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.balanced_host import CONTAINER, FIRST, HOST, LONG_HOLD, OUTSIDE, REFUSED, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.lan import place
+from tests.support.waiting import PATIENCE_SECONDS, until
+
+pytestmark = [pytest.mark.kernel, pytest.mark.iptables]
+
+BOTH = {f"n{FIRST}", f"n{SECOND}"}
+WEB = f"tcp://{VIPS[4]}:7000"
+versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
+
+
+class Site(BalancedHost):
+    def write(self, ports: dict[str, str]) -> None:
+        path = self.cluster.directory(HOST) / "config.toml"
+        rows = "".join(f'"{at}" = "{vip}"\n' for at, vip in ports.items())
+        path.write_text(path.read_text().partition("[host.ports]")[0] + f"[host.ports]\n{rows}")
+
+    def reload(self, ports: dict[str, str]) -> None:
+        self.write(ports)
+        self.cluster.post(HOST, "/v1/reload")
+
+    def open(self, vip: str, version: int = 4) -> tuple[str, int]:
+        """Replace all ports by a new one, and wait until the packet filter has it."""
+        at = self.address(HOST, version), self.new_port()
+        self.reload({place(*at): vip})
+        self.wait(lambda: self.is_listed(at))
+        return at
+
+    def is_listed(self, at: tuple[str, int]) -> bool:
+        if os.access("/usr/sbin/nft", os.X_OK):
+            return f" . {at[1]}" in self.run(HOST, "nft", "list", "table", "inet", "minuteman")
+        return f" {at[1]} " in self.run(HOST, "ip6tables-save" if ":" in at[0] else "iptables-save")
+
+    def retries(self, at: tuple[str, int]) -> bool:
+        """Whether the rules of the second chance have the port."""
+        if os.access("/usr/sbin/nft", os.X_OK):
+            parts = self.run(HOST, "nft", "list", "ruleset").split("\ntable ")
+        else:
+            parts = self.run(HOST, "ip6tables-save" if ":" in at[0] else "iptables-save").splitlines()
+        return any("retry" in part.lower() and f" {at[1]}" in part for part in parts)
+
+    def wait(self, condition: Callable[[], object]) -> None:
+        until(condition, lambda: self.cluster.log(HOST)[-3000:])
+
+    def wait_gone(self, at: tuple[str, int]) -> None:
+        with self.cluster.table(HOST) as table:
+            self.wait(lambda: at not in {(one.key.address, one.key.port) for one in table.snapshot()})
+        self.wait(lambda: not self.is_listed(at))
+
+    def connect(self, at: tuple[str, int], node: int = OUTSIDE) -> socket.socket:
+        client = self._stack.enter_context(self.socket(node, 6 if ":" in at[0] else 4))
+        client.connect(at)
+        return client
+
+    def answers(self, at: tuple[str, int], node: int = OUTSIDE) -> set[str]:
+        names = set()
+        for _ in range(4):
+            try:
+                with self.connect(at, node) as client:
+                    names.add(talk(client))
+            except OSError as error:
+                names.add(type(error).__name__)
+        return names
+
+    def problems(self) -> str:
+        return str(self.cluster.ask(HOST, "/v1/status")["problems"])
+
+    def minuteman(self, *words: str) -> subprocess.CompletedProcess[str]:
+        command = self.cluster.namespaces.command_inside(HOST, [sys.executable, "-m", "pyminuteman", *words])
+        environment = os.environ | {"MINUTEMAN_SOCKET": str(self.cluster.socket(HOST))}
+        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_SECONDS, env=environment)
+
+    def start(self) -> None:
+        self.cluster.start([HOST])
+        self.cluster.wait_until(lambda: self.cluster.ask(HOST, "/v1/backends")["vips"], "it has its VIPs", PATIENCE_SECONDS)
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        self.cluster.signal(HOST, signal.SIGTERM)
+        self.cluster.wait_ended(HOST)
+        try:
+            yield
+        finally:
+            self.start()
+
+
+def talk(client: socket.socket) -> str:
+    client.sendall(b"who")
+    return client.recv(99).decode()
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory, packet_filter: str) -> Iterator[Site]:
+    # Without checks, nothing but the second chance can keep a client away from a bad backend.
+    settings = {"health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16", "ipvs.drain_seconds": "1"}
+    starter = ("-c", f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()")
+    with (
+        DaemonCluster(SIZE, tmp_path_factory.mktemp(packet_filter), settings=settings, ipv6=True, starter=starter) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
+        made = Site(cluster, stack)
+        made.run(HOST, "iptables", "-N", "DOCKER-USER")
+        for node in FIRST, SECOND:
+            made.serve(node, 4, 7000)
+        made.claim(4, 7000, (FIRST, SECOND))
+        made.start()
+        yield made
+
+
+@versions
+def test_all_clients_reach_the_backends_and_pass_over_a_dead_one(site: Site, version: int) -> None:
+    port = site.new_port()
+    dying, _, _ = (site.serve(node, version, port) for node in (FIRST, SECOND, HOST))
+    site.claim(version, port, (FIRST, SECOND))
+    at = site.open(f"tcp://{place(VIPS[version], port)}", version)
+    for client in OUTSIDE, CONTAINER, HOST:
+        assert site.answers(at, client) == BOTH
+    assert site.answers((at[0], port)) == {f"n{HOST}"}, "the host keeps its other ports"
+    assert at[0] not in site.run(HOST, "ip", "address", "show", "minuteman")
+    with site.firewall(HOST, version, f"INPUT -p tcp --dport {at[1]} -j REJECT --reject-with tcp-reset"):
+        assert site.answers(at) == {REFUSED}
+    site.wait(lambda: site.retries(at))
+    dying.close()
+    assert site.answers(at) == {f"n{SECOND}"}
+
+
+@versions
+def test_a_datagram_is_answered_from_the_port(site: Site, version: int) -> None:
+    port = site.new_port()
+    with site.socket(FIRST, version, socket.SOCK_DGRAM) as server, site.socket(OUTSIDE, version, socket.SOCK_DGRAM) as client:
+        server.bind((site.address(FIRST, version), port))
+        site.claim(version, port, (FIRST,), protocol="udp")
+        client.connect(at := site.open(f"udp://{place(VIPS[version], port)}", version))
+        client.settimeout(1)
+
+        def is_answered() -> bool:
+            client.send(b"?")
+            server.sendto(b"!", server.recvfrom(9)[1])
+            with contextlib.suppress(TimeoutError):  # the daemon deletes the unanswered flows of a new service
+                return client.recv(9) == b"!"
+            return False
+
+        site.wait(is_answered)
+        site.reload({})
+        site.wait_gone(at)
+
+
+def test_a_reload_closes_the_port_and_leaves_nothing(site: Site) -> None:
+    at = site.open(WEB)
+    site.wait(lambda: at[0] in site.run(HOST, "iptables", "-w", "-S", "DOCKER-USER"))
+    with site.connect(at) as held:
+        assert talk(held) in BOTH
+        site.reload({})
+        with pytest.raises(ConnectionResetError):
+            held.recv(1)
+    site.wait_gone(at)
+    site.wait(lambda: at[0] not in site.run(HOST, "iptables", "-w", "-S", "DOCKER-USER"))
+    site.serve(HOST, 4, at[1])
+    assert site.answers(at) == {f"n{HOST}"}
+
+
+def test_a_restart_keeps_a_port_and_closes_those_that_were_removed_or_taken_meanwhile(site: Site) -> None:
+    kept, taken = ((site.address(HOST, 4), site.new_port()) for _ in range(2))
+    removed = "192.0.2.7", site.new_port()
+    site.reload({place(*at): WEB for at in (kept, taken, removed)})
+    site.wait(lambda: "does not have that address" in site.problems())
+    site.run(HOST, "ip", "address", "add", removed[0], "dev", "eth0")
+    site.wait(lambda: site.is_listed(removed))
+    with site.connect(kept) as held:
+        name = talk(held)
+        with site.stopped():
+            site.write({str(kept[1]): WEB, str(taken[1]): WEB})
+            site.run(HOST, "ip", "address", "del", f"{removed[0]}/32", "dev", "eth0")
+            resident = site.serve(HOST, 4, taken[1])
+            assert site.answers(kept) == BOTH
+        site.wait_gone(removed)
+        site.wait_gone(taken)
+        assert talk(held) == name
+    assert removed[0] not in site.run(HOST, "ip", "address")
+    assert site.answers(kept) == BOTH
+    assert site.answers(taken) == {f"n{HOST}"}
+    assert "another program has that port" in site.problems()
+    resident.close()
+    site.wait(lambda: site.is_listed(taken))
+    assert site.answers(taken) == BOTH
+
+
+def test_only_a_listed_backend_gets_a_port_that_is_open(site: Site) -> None:
+    at = site.open(WEB)
+    with pytest.raises(OSError, match="in use"):
+        site.serve(HOST, 4, at[1], "0.0.0.0")  # noqa: S104 - as most servers do
+    site.claim(4, at[1], (HOST,))
+    site.wait(lambda: "listed as a backend" in site.problems())
+    site.serve(HOST, 4, at[1])
+    site.wait(lambda: site.answers(at) == {f"n{HOST}"})
+
+
+def test_a_missing_vip_and_a_routed_one_are_reported(site: Site) -> None:
+    port = site.new_port()
+    site.claim(4, port, (FIRST,), 'forward = "route"')
+    site.reload({"6000": "udp://wbe@docker:80", "6001": f"tcp://{VIPS[4]}:{port}"})
+    site.wait(lambda: "no such VIP" in site.problems() and "route or tunnel" in site.problems())
+    assert site.answers((site.address(HOST, 4), 6001)) == {REFUSED}
+    with site.socket(OUTSIDE, 4, socket.SOCK_DGRAM) as client:
+        client.connect((site.address(HOST, 4), 6000))
+        with pytest.raises(ConnectionRefusedError):
+            talk(client)
+
+
+def test_forwarding_stays_off_and_is_reported(site: Site) -> None:
+    settings = HostSettings(ports=(("80", WEB),))
+    with site.cluster.namespaces.inside(HOST):
+        write_sysctl("net.ipv4.ip_forward", "0")
+        try:
+            site.open(WEB)
+            site.wait(lambda: "ip_forward is 0. Forwarding makes this host a router" in site.problems())
+            (finding,) = check_host_ports(settings, None)
+            assert finding.severity is Severity.ERROR
+            assert "ip_forward" in finding.fix
+            assert read_sysctl("net.ipv4.ip_forward") == "0"
+        finally:
+            write_sysctl("net.ipv4.ip_forward", "1")
+        assert [one.severity for one in check_host_ports(settings, None)] == [Severity.OK]
+    site.wait(lambda: "host.ports" not in site.problems())
+
+
+def test_operators_see_the_port_and_a_drain_waits_for_its_connections(site: Site) -> None:
+    at = site.open(WEB)
+    assert f"{VIPS[4]},{place(*at)}" in site.minuteman("vips", "list").stdout
+    traced = site.minuteman("trace", place(*at))
+    assert traced.returncode == 0, traced
+    assert f"leads to {WEB}" in traced.stdout
+
+    def active() -> int:
+        (vip,) = (one for one in site.cluster.ask(HOST, "/v1/backends")["vips"] if one["vip"] == WEB)
+        return sum(row["connections"]["active"] for row in vip["backends"])
+
+    with site.connect(at) as held, DaemonClient(site.cluster.socket(HOST)) as api:
+        with site.connect((VIPS[4], 7000)):
+            site.wait(lambda: active() == 2)
+        assert f'service="{WEB}",local_address="{at[0]}",local_port="{at[1]}"' in api.text("/metrics")
+        assert f"tcp://{place(*at)}" in api.text("/")
+        backend = place(site.address(int(talk(held)[1:]), 4), 7000)
+        waited = site.minuteman("drain", "backend", backend, "--yes", "--wait", "2")
+        assert waited.returncode != 0
+        assert "connections" in waited.stderr
+    assert site.minuteman("drain", "backend", backend, "--yes", "--wait", "30").returncode == 0
+    assert site.minuteman("undrain", "backend", backend, "--yes").returncode == 0
+
+
+def test_a_program_opens_a_port(site: Site, tmp_path: Path) -> None:
+    program = f"""
+import trio
+from pyminuteman import VIP, Backend, open_node
+async def main():
+    settings = {{"host": {{"ports": {{"{site.address(SECOND, 4)}:80": "tcp://198.18.0.1:80"}}}}}}
+    async with open_node(settings=settings, state_directory="{tmp_path}") as node:
+        await node.set_vips([VIP.tcp("198.18.0.1", 80, [Backend("{site.address(SECOND, 4)}", 7000)])])
+        print("set", flush=True)
+        await trio.sleep_forever()
+trio.run(main)
+"""
+    with site.cluster.namespaces.start(SECOND, [sys.executable, "-c", program], stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout is not None
+            assert process.stdout.readline()
+            assert site.answers((site.address(SECOND, 4), 80)) == {f"n{SECOND}"}
+        finally:
+            process.kill()
