@@ -6,6 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman.api.traffic_metrics import traffic
+from pyminuteman.api.vip_views import backends_view
+from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
@@ -16,6 +19,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.resolution import Reach
+from tests.api.double import observation
 
 WEB = VIPKey.parse("tcp://web@docker:80")
 PORT = ServiceKey.tcp("10.0.0.1", 5000)
@@ -33,8 +37,10 @@ class Run:
         self.desired.put(WEB, [Claim(VIP(WEB, BACKENDS))])
         self.desired.set_host_ports({PORT: WEB})
 
-    def sync(self) -> SyncResult:
-        return self.programmer.carry_out(self.table, self.desired.refresh(lambda _: Reach.UP), audit=False, now=0)
+    def sync(self, intentions: Intentions = NO_INTENTIONS) -> SyncResult:
+        return self.programmer.carry_out(
+            self.table, self.desired.refresh(lambda _: Reach.UP), audit=False, now=0, intentions=intentions
+        )
 
     def has_port(self) -> bool:
         return PORT in {service.key for service in self.table.snapshot()}
@@ -82,6 +88,23 @@ def test_a_port_is_kept_with_its_vip_until_it_is_closed(unknown: list[VIPKey]) -
     run.desired.set_host_ports({})
     run.sync()
     assert not run.has_port()
+
+
+def test_a_removal_that_another_host_confirms_covers_the_port() -> None:
+    run = Run(FakeKernel())
+    (own,) = run.sync().served - {PORT}
+    run.desired.put(WEB, [])
+    assert run.sync().losses.held is not None
+    assert not run.sync(Intentions(confirmations={"one": f"{own.packed.hex()} 0".encode()})).served
+
+
+def test_the_api_and_the_metrics_show_the_port_under_its_vip() -> None:
+    run = Run(FakeKernel())
+    (own,) = run.sync().served - {PORT}
+    seen = observation(desired=run.desired.refresh(lambda _: Reach.UP), statistics=run.table.statistics())
+    (vip,) = backends_view(seen).vips
+    assert (vip.addresses, vip.host_ports) == ([own.address], ["10.0.0.1:5000"])
+    assert b'service="web.docker:80",local_address="10.0.0.1",local_port="5000"' in b"".join(traffic(seen, ()))
 
 
 def test_the_service_of_another_program_is_left_alone() -> None:

@@ -23,7 +23,7 @@ from tests.support.balanced_host import CONTAINER, FIRST, HOST, LONG_HOLD, OUTSI
 from tests.support.lan import place
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = [pytest.mark.kernel, pytest.mark.iptables]
+pytestmark = pytest.mark.kernel
 
 BOTH = {f"n{FIRST}", f"n{SECOND}"}
 WEB = f"tcp://{VIPS[4]}:7000"
@@ -129,6 +129,7 @@ def site(tmp_path_factory: pytest.TempPathFactory, packet_filter: str) -> Iterat
 
 
 @versions
+@pytest.mark.iptables
 def test_all_clients_reach_the_backends_and_pass_over_a_dead_one(site: Site, version: int) -> None:
     port = site.new_port()
     dying, _, _ = (site.serve(node, version, port) for node in (FIRST, SECOND, HOST))
@@ -146,6 +147,7 @@ def test_all_clients_reach_the_backends_and_pass_over_a_dead_one(site: Site, ver
 
 
 @versions
+@pytest.mark.iptables
 def test_a_datagram_is_answered_from_the_port(site: Site, version: int) -> None:
     port = site.new_port()
     with site.socket(FIRST, version, socket.SOCK_DGRAM) as server, site.socket(OUTSIDE, version, socket.SOCK_DGRAM) as client:
@@ -166,6 +168,7 @@ def test_a_datagram_is_answered_from_the_port(site: Site, version: int) -> None:
         site.wait_gone(at)
 
 
+@pytest.mark.iptables
 def test_a_reload_closes_the_port_and_leaves_nothing(site: Site) -> None:
     at = site.open(WEB)
     site.wait(lambda: at[0] in site.run(HOST, "iptables", "-w", "-S", "DOCKER-USER"))
@@ -180,6 +183,7 @@ def test_a_reload_closes_the_port_and_leaves_nothing(site: Site) -> None:
     assert site.answers(at) == {f"n{HOST}"}
 
 
+@pytest.mark.iptables
 def test_a_restart_keeps_a_port_and_closes_those_that_were_removed_or_taken_meanwhile(site: Site) -> None:
     kept, taken = ((site.address(HOST, 4), site.new_port()) for _ in range(2))
     removed = "192.0.2.7", site.new_port()

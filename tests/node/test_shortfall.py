@@ -70,5 +70,12 @@ def test_each_shortfall_names_its_cause(changes: dict, kind: str, words: str) ->
     assert words in problem.text
 
 
+def test_a_host_port_needs_no_managed_network() -> None:
+    table = DesiredTable()
+    table.replace([Claim(GOOD)])
+    table.set_host_ports({Service.tcp("10.0.0.1", 5000).key: WEB})
+    assert found(desired=table.refresh(lambda _: Reach.UP)) == []
+
+
 def test_the_error_has_a_line_for_each_problem() -> None:
     assert str(NotBalanced([Problem("host", "no nft"), Problem("foreign", "taken")])) == "no nft\ntaken"

@@ -36,10 +36,13 @@ class Consent:
         self._giving_orders: set[Author] = set()
         self._permits: dict[ServiceKey, _Permit] = {}
         self._listed: dict[ServiceKey, int] = {}
+        self._behind_ports: dict[ServiceKey, list[ServiceKey]] = {}
+        """For each host port, the last services of its VIP. A confirmation from another host names only those."""
 
     def follow(self, state: DesiredState, intentions: Intentions, unsettled: Unsettled, now: float) -> None:
         """Prepare a sync. ``unsettled`` has the services that it leaves alone, because a source cannot be read."""
         self._note_authors(state, intentions)
+        self._note_ports(state)
         if intentions.written != self._intentions.written:
             self._giving_orders = intentions.giving_orders()
         self._intentions, self._resolutions = intentions, state.resolutions
@@ -59,6 +62,9 @@ class Consent:
         return author in self._giving_orders
 
     def is_confirmed(self, key: ServiceKey) -> bool:
+        return any(map(self._is_permitted, (key, *self._behind_ports.get(key, ()))))
+
+    def _is_permitted(self, key: ServiceKey) -> bool:
         permit = self._permits.get(key)
         return permit is not None and self._listed.get(key, 0) >= permit.size
 
@@ -67,6 +73,12 @@ class Consent:
         for key, permit in tuple(self._permits.items()):
             if key not in unsettled and self._listed.get(key, 0) <= permit.size:
                 del self._permits[key]
+
+    def _note_ports(self, state: DesiredState) -> None:
+        before, self._behind_ports = self._behind_ports, {}
+        for port, vip in state.host_ports.items():
+            present = state.resolutions[vip].own_keys if vip in state.resolutions else []
+            self._behind_ports[port] = present or before.get(port, [])
 
     def _note_authors(self, state: DesiredState, intentions: Intentions) -> None:
         before, changed = differing(self._resolutions, state.resolutions)

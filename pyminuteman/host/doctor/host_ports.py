@@ -12,7 +12,6 @@ from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.ports import PortEntry
 
-_ID: Final = "network.host_ports"
 _WHY: Final = f"this host must forward the replies of containers and of other hosts. {MAKES_A_ROUTER}"
 
 
@@ -26,5 +25,5 @@ def check_host_ports(host: HostSettings, bind: Endpoint | None, netns: str | Non
     errors = []
     for reason in sorted(filter(None, reasons)):
         cause, _, fix = reason.partition(". Type: ")
-        errors.append(Finding(_ID, Severity.ERROR, f"{PORTS_HANG}: {cause}", _WHY, fix))
-    return errors or [Finding(_ID, Severity.OK, "forwarding is on for the clients of host.ports", _WHY)]
+        errors.append(Finding("network.host_ports", Severity.ERROR, f"{PORTS_HANG}: {cause}", _WHY, fix))
+    return errors or [Finding("network.host_ports", Severity.OK, "forwarding is on for the clients of host.ports", _WHY)]
