@@ -511,6 +511,22 @@ def test_keyboard(page: Browser, serve: Serve) -> None:
     page.until_true("document.querySelector('.vip').open === false")
 
 
+@pytest.mark.parametrize("scripts", [True, False])
+def test_a_host_name_stands_beside_its_address(page: Browser, serve: Serve, scripts: bool) -> None:
+    cluster = PageCluster(5)
+    backend = cluster.vips[0]["backends"][0]
+    backend["name"] = "app.example.org"
+    page.scripts(allowed=scripts)
+    serve(cluster)
+    page.scripts(allowed=True)
+    if scripts:
+        live(page)
+        page.run(PUT, "#vips input", "app.example", "input")
+    rows = page.run("return [...document.querySelectorAll('.vip tbody th')].map(n => n.textContent)")
+    assert f"{backend['address']}:8080 (app.example.org)" in rows
+    assert len(rows) == (1 if scripts else 12)
+
+
 def test_filters(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(5)
     cluster.turn(3, "down")
