@@ -123,14 +123,9 @@ def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Seque
 
 
 def _addresses(vip: VIPKey, answer: Answer, own: Sequence[str]) -> list[str]:
-    if THIS_NODE not in answer.addresses:
-        return _of_family(vip, answer.addresses)
-    answered = [address for address in answer.addresses if not forbidden_kind(address)]
-    usable = [address for address in _of_family(vip, [*own, *answered]) if not forbidden_kind(address)]
-    if not answered:
-        return usable[:1]
-    first_of_family = {":" in address: address for address in reversed(usable)}
-    return list(first_of_family.values())
+    if THIS_NODE in answer.addresses:
+        return [address for address in _of_family(vip, own) if not forbidden_kind(address)][:1]
+    return _of_family(vip, answer.addresses)
 
 
 def _of_family(vip: VIPKey, addresses: Sequence[str]) -> list[str]:

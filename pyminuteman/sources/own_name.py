@@ -32,6 +32,4 @@ def own_answer(found: Sequence[str], is_local: Callable[[str], bool]) -> Sequenc
         if (":" in address) in families:
             return [THIS_NODE]
         families.add(":" in address)
-    if len(families) == len(addresses) > 1:
-        return [THIS_NODE, *found]  # an ordinary pair of A and AAAA, which serves a family in which the node has no address
-    return found
+    return found  # one A and one AAAA record leave no choice, and the server may listen only on their network

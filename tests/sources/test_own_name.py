@@ -24,7 +24,7 @@ def backends(found, vip=WEB):
 
 @pytest.mark.parametrize(
     "found",
-    ["127.0.0.1", "127.0.0.2 ::1", "::1", "172.17.0.1 fe80::1", "11.0.0.1 172.17.0.1", "fd00::a fd00::b", "10.7.0.1 fd00::b"],
+    ["127.0.0.1", "127.0.0.2 ::1", "::1", "172.17.0.1 fe80::1", "11.0.0.1 172.17.0.1", "fd00::a fd00::b"],
 )
 def test_it_is_the_nodes_address_in_each_family(found):
     assert backends(found) == ["10.0.0.1"]
@@ -34,6 +34,11 @@ def test_it_is_the_nodes_address_in_each_family(found):
 def test_one_address_and_a_pool_with_this_host_stay():
     assert backends("10.7.0.1 10.7.0.1") == ["10.7.0.1"]
     assert backends("10.7.0.1 fd00::b 10.7.0.2") == ["10.7.0.1", "10.7.0.2"]
+
+
+def test_one_address_in_each_family_stays_on_its_network():
+    assert backends("10.7.0.1 fd00::b") == ["10.7.0.1"]
+    assert backends("10.7.0.1 fd00::b", {"listen": "tcp://[fd11::1]:80"}) == ["fd00::b"]
 
 
 def test_a_named_vip_keeps_both_families_of_an_ordinary_answer():
