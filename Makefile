@@ -10,8 +10,9 @@ PYTEST_TWICE := $(VENV)/python tools/pytest_twice.py
 SLOWEST := $(if $(filter-out false,$(CI)),--durations=25)
 # A file's tests stay together, and files go in the order that tests/conftest.py gives them.
 BY_FILE := --dist loadfile --no-loadscope-reorder
-# Each worker that meets a kernel test boots a guest. More guests than cores starve their daemons, which then suspect each other.
-GUESTS ?= $(shell cores=$$(nproc); echo $$((cores < 8 ? cores : 8)))
+# Each worker that meets a kernel test boots a guest. A guest waits for half of its time, so two cores carry three of them.
+# More would starve their daemons, which then suspect each other.
+GUESTS ?= $(shell cores=$$(nproc); echo $$((cores < 6 ? cores * 3 / 2 : 8)))
 
 # What must be covered to the last branch: the modules without clock, socket or C, which call themselves pure.
 PURE = $(shell grep -rlw --include='*.py' --exclude-dir=cli --exclude-dir=testing Pure pyminuteman)
