@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 import trio
 
+from pyminuteman._system.local_addresses import is_assigned
 from pyminuteman.addresses import IPV6, WILDCARDS, format_endpoint
 from pyminuteman.config.host_ports import why_refused
 from pyminuteman.config.settings import Configuration
@@ -74,7 +75,9 @@ class HostPorts:
         faults, state = dict(self._refused), self._runner.state
         for key, vip in state.host_ports.items():
             resolution = state.resolutions.get(vip)
-            if resolution is None:
+            if not is_assigned(key.address):  # it stays open, so that its connections outlast a short absence
+                faults[key] = "is at an address that this host no longer has. Restore the address, or remove the entry"
+            elif resolution is None:
                 faults[key] = f"leads to {vip}, but there is no such VIP. Write it as 'minuteman vips list' does"
             elif resolution.services and key not in resolution.host_ports:
                 faults[key] = f"leads to {vip}, which has no backend of that address family. Write an address of the other"
@@ -118,6 +121,8 @@ def _bound_socket(key: ServiceKey) -> socket.socket:
     family = socket.AF_INET6 if key.family == IPV6 else socket.AF_INET
     with ExitStack() as on_error:
         sock = on_error.enter_context(socket.socket(family, socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM))
+        if not is_assigned(key.address):  # with ip_nonlocal_bind, as is usual beside HAProxy, any address can be bound
+            raise OSError(EADDRNOTAVAIL, key.address)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_tcp)  # a proxy that has just stopped leaves TIME_WAIT
         sock.bind((key.address, key.port))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or a later server could listen: see socket(7)

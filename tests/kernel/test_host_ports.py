@@ -210,6 +210,31 @@ def test_a_restart_keeps_a_port_and_closes_those_that_were_removed_or_taken_mean
     assert site.answers(taken) == BOTH
 
 
+def test_the_port_of_another_machine_is_not_taken_even_if_any_address_can_be_bound(site: Site) -> None:
+    at = site.address(OUTSIDE, 4), site.new_port()
+    site.serve(OUTSIDE, 4, at[1])
+    with site.cluster.namespaces.inside(HOST):
+        write_sysctl("net.ipv4.ip_nonlocal_bind", "1")
+        try:
+            site.reload({place(*at): WEB})
+            site.wait(lambda: site.is_listed(at) or "does not have that address" in site.problems())
+            assert site.answers(at, HOST) == {f"n{OUTSIDE}"}
+        finally:
+            write_sysctl("net.ipv4.ip_nonlocal_bind", "0")
+
+
+def test_a_lost_address_is_reported_and_its_port_works_as_soon_as_it_is_back(site: Site) -> None:
+    at = "192.0.2.8", site.new_port()
+    site.run(HOST, "ip", "address", "add", at[0], "dev", "eth0")
+    site.reload({place(*at): WEB})
+    site.wait(lambda: site.is_listed(at))
+    site.run(HOST, "ip", "address", "del", f"{at[0]}/32", "dev", "eth0")
+    site.wait(lambda: "no longer has" in site.problems())
+    site.run(HOST, "ip", "address", "add", at[0], "dev", "eth0")
+    assert site.answers(at, HOST) == BOTH
+    site.wait(lambda: "no longer has" not in site.problems())
+
+
 def test_only_a_listed_backend_gets_a_port_that_is_open(site: Site) -> None:
     at = site.open(WEB)
     with pytest.raises(OSError, match="in use"):
