@@ -225,6 +225,8 @@ class _ViewBuilder:
     def detail(self, exclusion: Exclusion | None) -> str:
         if exclusion is None:
             return ""
+        if exclusion.reason is Reason.SOURCE:  # nodes share only the weight, and not why the source chose it
+            return "either it is not ready, like a container that does not listen yet, or that weight was configured"
         found = self.observation.verdicts.get((exclusion.vip, exclusion.backend))
         if found is not None and found.own is None and exclusion.reason is Reason.UNHEALTHY:
             return exclusion.detail or found.reason

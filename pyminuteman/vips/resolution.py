@@ -377,6 +377,8 @@ class _LeftOut:
         reason = self._reason(one)
         is_cut = vip.settings.cut_connections and self._adjustments.fails(vip.key, backend)
         is_held = not is_cut and self._is_held(one, reason)
+        if reason is Reason.BACKUP and one.of_host is Trouble.DOWN:
+            reason = Reason.DOWN  # all hosts are down, so it is held like a backup, but no backend is known to work
         has_role = reason is Reason.UNHEALTHY and (vip.key, backend.key) in self._adjustments.other_roles
         detail = ""
         if not is_held and (vip.key, backend.key) in self._adjustments.spared:

@@ -8,10 +8,11 @@ import pytest
 
 from pyminuteman.controller.kernel.held_back import known_out
 from pyminuteman.ipvs import Destination
+from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
-from pyminuteman.vips.resolution import Adjustments, Reach
+from pyminuteman.vips.resolution import Adjustments, Reach, Reason
 
 WEB = VIPKey.tcp("11.0.0.1", 80)
 
@@ -140,3 +141,12 @@ def test_a_suspicion_does_not_close_a_vip_that_refuses_when_all_fail():
     table = Table(at(2), at(3), when_all_fail="refuse")
     assert table.used(silent=[2]) == {3}
     assert table.used(silent=[2], unhealthy=[3]) == {2}
+
+
+@pytest.mark.parametrize("backup", [False, True])
+@pytest.mark.parametrize("trouble", [Trouble.ON_TRIAL, Trouble.LAGGING, Trouble.STRAINED])
+def test_no_backend_is_said_to_stand_by_while_all_hosts_are_down(trouble, backup):
+    table = Table(at(2), at(3, backup=backup)).table
+    table.adjust(Adjustments(troubles=dict.fromkeys(targets([3]), trouble)))
+    (exclusion,) = table.refresh(lambda _host: Reach.DOWN).exclusions
+    assert (exclusion.reason, exclusion.detail, exclusion.held) == (Reason.DOWN, "10.0.0.3", True)
