@@ -15,7 +15,7 @@ from pathlib import Path
 import cffi
 
 CSRC = Path(__file__).resolve().parent
-PACKAGES = "libnl-3-dev libnl-genl-3-dev libssl-dev"
+PACKAGES = "libnl-3-dev libnl-genl-3-dev libssl-dev python3-dev"
 """The build dependencies of all modules, so that one error names them all."""
 
 

@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: on stdout, in results/scale.md, and in short in the project's README.
+"""The figures of a run as markdown: on stdout, and in results/scale.md.
 
 ``python -m benchmarks.scale.report --save`` writes them again from ``results/scale.json``.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Mapping, Sequence
-from itertools import product
 from pathlib import Path
 from statistics import median
 from textwrap import shorten
@@ -18,15 +17,12 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.front_page import README, other_work, publish  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.scale.plan import LANES, STATES  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "scale.json"
-MARKS = ("<!-- scale figures -->", "<!-- /scale figures -->")
 SUMMARY_CHARACTERS = 400
-README_SIZES = (10, 1_000)
 HEADING = (
     "balancer",
     "backends",
@@ -110,36 +106,8 @@ def markdown(data: Mapping[str, Any]) -> str:
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def healthy_runs(data: Mapping[str, Any]) -> dict[tuple[int, str], Run]:
-    return {(run["size"], run["lane"]): run for run in data["runs"] if run["state"] == "healthy"}
-
-
-def short(data: Mapping[str, Any]) -> str:
-    runs = healthy_runs(data)
-
-    def cost(run: Run) -> str:
-        return f"{number(run['processor_percent'])} %, {run['resident_mb']:,.0f} MB"
-
-    rows = [[f"{size:,} backends", *(cost(runs[size, lane]) for lane in LANES)] for size in README_SIZES]
-    return table(["share of a core and memory, with", *LANES.values()], rows) + "\n"
-
-
-def readme_doubts(data: Mapping[str, Any]) -> list[str]:
-    """Why the README may not show this run."""
-    runs = healthy_runs(data)
-    found = other_work(data["load_before"])
-    for size, lane in product(README_SIZES, LANES):
-        run = runs.get((size, lane), {})
-        if "processor_percent" not in run:
-            found.append(f"{LANES[lane]} was not measured with {size:,} backends.")
-        elif run.get("unsettled_after_seconds"):
-            found.append(f"{LANES[lane]} had not settled with {size:,} backends.")
-    return found
-
-
-def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = README) -> None:
+def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
     write_page(results.with_suffix(".md"), "What many backends cost", "make bench-scale", markdown(data))
-    publish(readme, MARKS, lambda: short(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

@@ -53,10 +53,7 @@ def test_half_of_each_vip_fails_and_the_victims_leave_one_backend(size: int) -> 
 
 
 def test_an_overloaded_daemon_is_shown_as_it_is(tmp_path: Path) -> None:
-    readme = tmp_path / "README.md"
-    readme.write_text("".join(report.MARKS))
-    report.save(data_of(OVERLOADED), tmp_path / "scale.json", readme)
-    assert readme.read_text() == "".join(report.MARKS)
+    report.save(data_of(OVERLOADED), tmp_path / "scale.json")
     page = (tmp_path / "scale.md").read_text()
     assert "| pyminuteman | 10,000 | 99.9 | 164 | 11.0 | over 20 | 40 | 60 | 1,200 |" in page
     assert "had not settled after 30 s" in page
@@ -64,14 +61,6 @@ def test_an_overloaded_daemon_is_shown_as_it_is(tmp_path: Path) -> None:
     assert "Checks are late" in page
     assert "HAProxy 2.6.1" in page
     assert "All backends healthy" not in page
-
-
-def test_the_readme_shows_the_saved_run_and_would_not_show_an_unsettled_one() -> None:
-    data = json.loads(report.RESULTS.read_text())
-    assert report.readme_doubts(data) == []
-    assert report.short(data) in (ROOT / "README.md").read_text()
-    report.healthy_runs(data)[1_000, "haproxy"]["unsettled_after_seconds"] = 30.0
-    assert report.readme_doubts(data) == ["HAProxy had not settled with 1,000 backends."]
 
 
 def test_deaths_that_were_not_noticed_count_towards_the_median() -> None:

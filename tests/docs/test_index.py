@@ -10,6 +10,7 @@ import pytest
 
 from pyminuteman import __version__
 from pyminuteman.sources.document import read_document
+from pyminuteman.vips.resolution import Reason
 from tests.conftest import ROOT
 
 INDEX = ROOT / "docs/README.md"
@@ -61,6 +62,20 @@ def test_the_vip_files_on_all_pages_are_valid() -> None:
     assert len(files) > 10
     for page, text in files:
         assert not read_document(tomllib.loads(text), require_files=lambda _check: None).faults, page
+
+
+def test_the_code_of_the_guide_fits_the_column_of_the_site() -> None:
+    guide = re.findall(r"(?m)^\d+\. \[.+?\]\((.+?)\)", INDEX.read_text())
+    assert len(guide) > 10
+    for name in [INDEX.name, *guide]:
+        code = "".join(re.findall(r"(?ms)^ *```\w*\n(.*?)^ *```$", (INDEX.parent / name).read_text()))
+        assert [line for line in code.splitlines() if len(line) > 88] == [], name
+
+
+def test_the_table_of_reasons_has_exactly_those_of_the_code() -> None:
+    table = (ROOT / "docs/troubleshooting.md").read_text().partition("| Reason | What to do |")[2].partition("\n\n")[0]
+    first_column = "".join(re.findall(r"(?m)^\| (.+?) \|", table))
+    assert sorted(re.findall(r"`(.+?)`", first_column)) == sorted(Reason)
 
 
 def test_pages_name_the_packages_of_this_version() -> None:

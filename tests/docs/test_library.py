@@ -1,4 +1,4 @@
-"""Every block of Python in the library's two guides is a program that runs as it stands, on a real kernel."""
+"""Every block of Python in the library's guides is a program that runs as it stands, on a real kernel."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from pyminuteman.testing.owned_namespaces import run_lines
 from tests.conftest import ROOT
 from tests.support.balanced_host import Server
 
-PAGES = [ROOT / "docs/library.md", ROOT / "docs/library-parts.md"]
+PAGES = [ROOT / "docs/library.md", ROOT / "docs/table.md", ROOT / "docs/membership.md", ROOT / "docs/library-parts.md"]
 
 
 def run(code: str) -> str:
@@ -39,6 +39,13 @@ def run(code: str) -> str:
     return first + rest
 
 
+def test_the_first_example_of_the_membership_prints_what_the_page_shows() -> None:
+    page = (ROOT / "docs/membership.md").read_text(encoding="utf-8")
+    code, shown, *_ = re.findall(r"(?ms)^```\w+\n(.*?)^```$", page)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
+    assert (done.stdout, done.stderr) == (shown, "")
+
+
 @pytest.mark.kernel
 def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     addresses = [f"address add 10.0.0.{number}/24 dev eth0" for number in (5, 6)]
@@ -58,7 +65,7 @@ def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureReque
             subprocess.run(
                 ["sh", "-c", "ipvsadm -C; rm -rf /run/pyminuteman /run/minuteman"], check=True
             )  # each is a new reader's first
-    single, named, status, _, cluster, refused, _, _, table, drained, membership, tags, store, source, health = outputs
+    single, named, status, _, cluster, refused, _, _, table, drained, _, membership, tags, store, source, health = outputs
     assert single == "All is well: 1 VIP, 1 node\n"
     assert re.match(r"web\.shop\.\S+ \['198\.19\.", named)
     assert "running" in status
@@ -69,6 +76,6 @@ def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureReque
     assert re.search(r"True \((<Destination [^>]+>(, )?){3}\)\n", table)
     assert drained == "['10.0.0.6']\n"
     assert (membership.splitlines()[0], store) == ("[]", "[b'1.4']\n")
-    assert tags == "{'zone': 'east'}\nb'hello'\n"
+    assert tags == "{'zone': 'east'}\n"
     assert source.startswith("tcp://198.18.0.1:443 ['10.0.0.5:8443', ")
     assert health == "web1 is healthy\n"

@@ -23,4 +23,4 @@ def test_a_build_without_headers_names_all_packages_at_once() -> None:
     hidden = os.environ | {"PKG_CONFIG_LIBDIR": "/nonexistent", "PKG_CONFIG_PATH": ""}
     done = subprocess.run(words, capture_output=True, text=True, check=False, env=hidden)
     assert done.returncode == 1
-    assert "apt-get install libnl-3-dev libnl-genl-3-dev libssl-dev" in done.stderr
+    assert "apt-get install libnl-3-dev libnl-genl-3-dev libssl-dev python3-dev" in done.stderr
