@@ -1,0 +1,27 @@
+"""A backend that its source holds back is not said to be merely configured so."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import msgspec
+
+from pyminuteman.api.answers import dump_chunks
+from pyminuteman.api.vip_views import backends_view
+from pyminuteman.cli.backends import backend_lines
+from pyminuteman.sources.docker.listening import without
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, Backend
+from pyminuteman.vips.resolution import Reach
+from tests.api.double import observation
+
+
+def test_the_reason_names_a_container_that_does_not_listen_yet() -> None:
+    backend, table = Backend("10.0.0.1", 8080), DesiredTable()
+    (vip,) = without([VIP.tcp("11.0.0.1", 80, [backend])], {backend.key})
+    table.replace([Claim(vip)])
+    seen = replace(observation(), desired=table.refresh(lambda _: Reach.UP))
+    answer = msgspec.json.decode(b"".join(dump_chunks(backends_view(seen))))
+    assert "does not listen yet" in "".join(backend_lines(answer, datetime.now(UTC)))
