@@ -142,12 +142,46 @@ def _among(addresses: Iterable[str], hosts: Collection[str]) -> tuple[str, ...]:
     return tuple(filter(hosts.__contains__, addresses))
 
 
+_Describe: TypeAlias = Callable[[VIP], _CacheEntry]
+_Described: TypeAlias = dict[int, _CacheEntry]
+"""By ``id`` of the VIP, which the entry keeps alive."""
+
+
 class ClaimCache:
     """A node's encoded claims, reused while a VIP is the same object and its other inputs are unchanged."""
 
     def __init__(self) -> None:
-        self.known: dict[tuple[str, Publish, Vouch], dict[int, _CacheEntry]] = {}
-        """By the source's name and options, then by ``id`` of the VIP, which the entry keeps alive."""
+        self.known: dict[tuple[str, Publish, Vouch], _Described] = {}
+
+    def look_up(
+        self, source: SourceSnapshot, vips: Iterable[VIP], describe: _Describe, is_current: Callable[[_CacheEntry], bool]
+    ) -> Pieces[_Described]:
+        """The entries of a source's VIPs. Only those that are missing or outdated are described."""
+        known = self.known.get(_cache_key(source), {})
+        described: _Described = {}
+        for count, vip in enumerate(vips):
+            entry = known.get(id(vip))
+            if entry is None or not is_current(entry):
+                entry = _reusing(entry, describe(vip))
+                yield
+            elif count % _PIECE == 0:
+                yield
+            described[id(vip)] = entry
+        return described
+
+    def keep_only(self, used: Iterable[tuple[SourceSnapshot, _Described]]) -> None:
+        self.known = {_cache_key(source): described for source, described in used}
+
+
+def _cache_key(source: SourceSnapshot) -> tuple[str, Publish, Vouch]:
+    return source.name, source.publish, source.vouch
+
+
+def _reusing(old: _CacheEntry | None, new: _CacheEntry) -> _CacheEntry:
+    if old is None or old.entries != new.entries:
+        return new
+    # The store holds the old keys and values: equal new ones would be a second copy.
+    return new._replace(entries=old.entries)
 
 
 def own_claims(
@@ -169,55 +203,55 @@ def own_claims(
     """
     wrong: dict[str, str] = {}
     result = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong), {}, {})
-    before = {} if memory is None else memory.known
-    after: dict[tuple[str, Publish, Vouch], dict[int, _CacheEntry]] = {}
+    cache = memory or ClaimCache()
+    used: list[tuple[SourceSnapshot, _Described]] = []
+
+    def is_current(entry: _CacheEntry) -> bool:
+        return entry.is_current(claims, hosts, judge)
+
     for source in sources:
-        entries = result.local if source.publish == "none" else result.published
-        state, accepted = source.state, result.accepted.setdefault(source.name, [])
-        retained = _retained(claims, node, source.name, state, inherited)
-        options = source.name, source.publish, source.vouch
-        was, now = before.get(options, {}), after.setdefault(options, {})
         describe = partial(_describe, source, claims=claims, node=node, own_addresses=own_addresses, hosts=hosts, judge=judge)
-        vips = () if state is None else (yield from _winners(source.name, state, claims, describe))
-        if state is not None and source.name in edits:
-            unread = [claim.vip.key for claim in retained]
-            vips, kept = yield from edits[source.name].follow(vips, unread, partial(_refuses, describe))
-            retained += kept
-        for claim in retained:
-            entries.add(claim)
-            yield
-        for count, vip in enumerate(vips):
-            cached = was.get(id(vip))
-            if cached is None or not cached.is_current(claims, hosts, judge):
-                fresh = describe(vip)
-                # The store holds the old keys and values: equal new ones would be a second copy.
-                cached = fresh._replace(entries=cached.entries) if cached and cached.entries == fresh.entries else fresh
-                yield
-            elif count % _PIECE == 0:
-                yield
-            now[id(vip)] = cached
-            if cached.accepted is not None:
-                accepted.append(cached.accepted)
-        _add_described(source, now, entries, result.readings)
-        yield
+        retained = _retained(claims, node, source.name, source.state, inherited)
+        vips = yield from _winners(source.name, source.state, claims, describe)
+        if source.state is not None and source.name in edits:
+            vips, retained = yield from _after_edits(edits[source.name], vips, retained, describe)
+        described = yield from cache.look_up(source, vips, describe, is_current)
+        used.append((source, described))
+        yield from _add_source(result, source, retained, described)
     for of_source in edits.values():  # also of a source that has not been read yet
         result.published.entries.update(of_source.entries())
-    if memory is not None:
-        memory.known = after
+    cache.keep_only(used)
     return result
 
 
-def _add_described(
-    source: SourceSnapshot, described: Mapping[int, _CacheEntry], entries: ClaimEntries, readings: dict[str, Reading]
-) -> None:
+def _after_edits(
+    edits: Edits, vips: Sequence[VIP], retained: list[Claim], describe: _Describe
+) -> Pieces[tuple[Sequence[VIP], list[Claim]]]:
+    """A file's VIPs and retained claims, together with what its refused edits would have removed."""
+    unread = [claim.vip.key for claim in retained]
+    served, kept = yield from edits.follow(vips, unread, partial(_refuses, describe))
+    return served, [*retained, *kept]
+
+
+def _add_source(result: OwnClaims, source: SourceSnapshot, retained: Iterable[Claim], described: _Described) -> Pieces[None]:
+    """Put the claims of one source where they belong in the result."""
+    entries = result.local if source.publish == "none" else result.published
+    for claim in retained:
+        entries.add(claim)
+        yield
+    accepted = result.accepted.setdefault(source.name, [])
     common = _common(source, described.values())
-    for cached in (one for key, one in described.items() if key not in common):
-        entries.add_all(cached.entries)
+    for key, entry in described.items():
+        if entry.accepted is not None:
+            accepted.append(entry.accepted)
+        if key not in common:
+            entries.add_all(entry.entries)
     if common:
-        readings[source.name] = _reading(common.values(), entries.wrong)
+        result.readings[source.name] = _reading(common.values(), entries.wrong)
+    yield
 
 
-def _common(source: SourceSnapshot, described: Collection[_CacheEntry]) -> dict[int, _CacheEntry]:
+def _common(source: SourceSnapshot, described: Collection[_CacheEntry]) -> _Described:
     """Those of a source's VIPs that other nodes may publish in this node's place, by their ``id``."""
     if source.publish != "all" or source.gives_orders:
         return {}  # an order on one host must reach the others at once
@@ -235,10 +269,10 @@ def _reading(described: Iterable[_CacheEntry], wrong: dict[str, str]) -> Reading
     return Reading(entries, digest.to_bytes(_DIGEST_BYTES))
 
 
-def _winners(
-    source: str, state: SourceState, claims: ClaimTable, describe: Callable[[VIP], _CacheEntry]
-) -> Pieces[Sequence[VIP]]:
+def _winners(source: str, state: SourceState | None, claims: ClaimTable, describe: _Describe) -> Pieces[Sequence[VIP]]:
     """A source's VIPs, with rivals in place of those that the policy refuses. The source cannot know which those are."""
+    if state is None:
+        return ()
     if not state.rivals:
         return state.vips
     winners = {vip.key: vip for vip in state.vips}
@@ -274,7 +308,7 @@ def _is_refused(entry: _CacheEntry) -> bool:
     return bool(entry.vip.backends) and not entry.accepted.backends
 
 
-def _refuses(describe: Callable[[VIP], _CacheEntry], vip: VIP) -> bool:
+def _refuses(describe: _Describe, vip: VIP) -> bool:
     entry = describe(vip)
     if not entry.entries.names:
         return False  # this node publishes only its own backends, and the policy has not been asked
