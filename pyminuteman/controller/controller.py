@@ -21,7 +21,6 @@ from math import inf
 from typing import Final
 
 from pyminuteman._util.pieces import Pieces
-from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import GOSSIP_PORT, NodeId
 from pyminuteman.controller.backends import owners
 from pyminuteman.controller.backends.hosts import HostNews
@@ -43,15 +42,14 @@ from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.operators import forgotten, leftovers, overrides, removals
 from pyminuteman.controller.operators.drain_reports import Tables, has_connections
 from pyminuteman.controller.operators.overrides import Overrides, OverrideTarget, stored_overrides
-from pyminuteman.ipvs import Protocol, ServiceKey
+from pyminuteman.controller.start_memory import StartMemory
+from pyminuteman.ipvs import ServiceKey
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
-from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
-from pyminuteman.vips.resolution import BackendTarget
 
 RESTARTING: Final = "restarting/daemon"
 """The key by which a node announces that its daemon is restarting."""
@@ -86,41 +84,38 @@ class Controller:
         self.orphans = Orphans(store, builder.claims)
         self.delegation = Delegation(store)
         self.owners = owners.Owners(store.me, builder.table)
-        self._owners_as_of: object = None
-        self._owned: dict[NodeId, tuple[str, ...]] = {}
-        """Like ``_agents``, with the addresses that each member lists."""
+        self.kept_by_edits: list[edits.Kept] = []
+        self.host_ports: Callable[[], Mapping[ServiceKey, VIPKey]] = dict
+        """Returns the open ports of this host. Each look asks once the table has the claims, since they can close a port."""
+
         self._store = store
         self._builder = builder
         self._table = builder.table
         self._own = builder.table.own_addresses
         self._all_members = members
         self._reader = ClaimReader(store, builder.claims, self._losing)
+        self._start = StartMemory(builder.table, states, self.owners)
+        self._looked_at = 0.0
+
+        # What publishing keeps from one time to the next.
         self._claim_cache = ClaimCache()
         self._edits: dict[str, edits.Edits] = {}
-        self.kept_by_edits: list[edits.Kept] = []
+
+        # What follows from the members. It is computed again only when `_known` or its `_as_of` changes.
         self._known: tuple[dict[NodeId, Member], frozenset[NodeId], frozenset[NodeId]] | None = None
         self._hosts: dict[str, HostNews] = {}
-        self._daemons: frozenset[str] = frozenset()
-        self._daemons_as_of: object = None
         self._agents: dict[NodeId, tuple[str, ...]] = {}
-        self.host_ports: Callable[[], Mapping[ServiceKey, VIPKey]] = dict
-        """Returns the open ports of this host. Each look asks once the table has the claims, since they can close a port."""
-        self._in_kernel: frozenset[ServiceKey] = frozenset()
         self._live: dict[NodeId, tuple[str, ...]] = {}
-        self._has_old_claims = False
-        self._inherited: set[tuple[str, VIPKey]] = set()
-        self._described: dict[str, SourceState] = {}
-        """By source, the state last scanned for inherited claims. Saves rescans: ``_inherited`` may never become empty."""
-        self._previous_hosts: frozenset[str] = frozenset()
-        self._began_cut_off = False
-        self._strangers: dict[str, Gossip] = {}
-        """Hosts of backends that were no members at startup, and have not answered since."""
-        self._out_at_start: dict[str, set[BackendTarget]] = {}
-        """By the address of such a host, until it is a member."""
+        self._owners_as_of: object = None
+        self._owned: dict[NodeId, tuple[str, ...]] = {}
+        """Like ``_agents``, with the addresses that each member lists."""
+        self._daemons_as_of: object = None
+        self._daemons: frozenset[str] = frozenset()
+
+        # Which removals are meant.
         self._dismissed: dict[BackendKey, float] = {}
         self._withdrawing: dict[NodeId, tuple[float | None, list[Claim]]] = {}
         """What members claimed before they began to withdraw claims, and until when that may turn out to be a leave."""
-        self._looked_at = 0.0
         self._confirmations: Mapping[str, bytes] = {}
 
     def members(self) -> dict[NodeId, Member]:
@@ -167,14 +162,8 @@ class Controller:
     # Publishing
 
     def own_claims(self, sources: Sequence[SourceSnapshot]) -> Pieces[OwnClaims]:
-        for source in sources if self._inherited else ():
-            if source.state is None or source.state is self._described.get(source.name):
-                continue
-            for vip in source.state.vips:
-                self._inherited.discard((source.name, vip.key))
-                yield
-            self._described[source.name] = source.state
-        hosts = self._previous_hosts | {
+        yield from self._start.forget_described(sources)
+        hosts = self._start.previous_hosts | {
             address for member in self.members().values() for address in addresses_of(member.record)
         }
         self._edits = {one.name: self._edits.get(one.name) or self._last_edits(one.name) for one in sources if one.is_file}
@@ -184,7 +173,7 @@ class Controller:
             node=self._store.me,
             own_addresses=self._own,
             hosts=hosts,
-            inherited=self._inherited,
+            inherited=self._start.inherited,
             judge=self._builder,
             memory=self._claim_cache,
             edits=self._edits,
@@ -257,36 +246,26 @@ class Controller:
 
     def begin(self, kernel: KernelTable, now: float) -> Pieces[None]:
         """Prepare the first :meth:`look`, given our services as found in the kernel."""
-        self._in_kernel = frozenset(kernel)
+        self._start.services = frozenset(kernel)
         members = yield from self._follow_members(now)
         own = self._builder.claims.claims_by(self._store.me)
-        self._inherited = {(claim.source, claim.vip.key) for claim in own}
-        self._has_old_claims = bool(own)
-        # Hosts that were members before the restart still are, even if not heard from yet.
-        backends = chain.from_iterable(claim.vip.backends for claim in own)
-        self._previous_hosts = frozenset(
-            backend.agent for backend in backends if backend.agent and backend.agent == backend.address
-        )
-        self._began_cut_off = _is_alone(members) and len(own) < len(self._builder.claims)
-        self._strangers = dict.fromkeys(self._unknown_hosts(), Gossip.SUSPECTED)
-        found = yield from self.steering.begin(kernel, now, ClusterNews(nodes=self._nodes()))
-        for address in tuple(self._strangers):
-            for vip, backend in self._table.backends_on(address):
-                if found.get((vip.key, backend.key), True):
-                    self._strangers[address] = Gossip.UNHEARD
-                else:
-                    self._out_at_start.setdefault(address, set()).add((vip.key, backend.key))
+        self._start.record_claims(own)
+        self._start.record_members(members, self._hosts, others_have_claims=len(own) < len(self._builder.claims))
+        in_use = yield from self.steering.begin(kernel, now, ClusterNews(nodes=self._nodes()))
+        self._start.record_backends(in_use)
 
     def look(self, sources: Iterable[SourceSnapshot], results: Results, now: float) -> Pieces[DesiredState]:
         """Compute the desired state. ``results`` are those of this node's checks, timed like ``now``."""
         self._looked_at = now
         members = yield from self._follow_members(now)
         absent = dict.fromkeys(self.orphans.doubted_hosts, HostNews(Gossip.SUSPECTED, GOSSIP_PORT))
-        agents, hosts = self._agents, absent | self._hosts | self._unmet_hosts(members) | self.owners.news()
+        self._start.forget_met(members, self._hosts)
+        hosts = absent | self._hosts | self._start.unmet_hosts(self._hosts) | self.owners.news()
         operator = self.overrides.adjustments(self._addresses_of, self._table.keys_of)
         # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
-        if self._out_at_start and self.overrides.node_drains.keys() - agents.keys() - self.left_drained():
-            operator = replace(operator, drained=operator.drained.union(*self._out_at_start.values()))
+        out_at_start = self._start.out_backends()
+        if out_at_start and self.overrides.node_drains.keys() - self._agents.keys() - self.left_drained():
+            operator = replace(operator, drained=operator.drained.union(*out_at_start))
         yield from self.steering.deciding(results, now, ClusterNews(hosts=hosts, nodes=self._nodes(), operator=operator))
         self._table.set_host_ports(self.host_ports())
         self._table.set_unknown(self._may_be_wanted(sources))
@@ -294,7 +273,7 @@ class Controller:
         state = yield from self._builder.refreshing(self.states.hosts.reach)
         if self._store.is_complete:
             return state
-        known_services = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}
+        known_services = {service: rows for service, rows in state.services.items() if service.key not in self._start.services}
         return replace(state, services=known_services, unknown=frozenset((None,)))
 
     def _nodes(self) -> Nodes:
@@ -351,42 +330,11 @@ class Controller:
         self._dismissed = {key: until for key, until in self._dismissed.items() if until > now}
         self._dismissed.update((backend.key, now + QUIET_SECONDS) for claim in claims for backend in claim.vip.backends)
 
-    def _unknown_hosts(self) -> set[str]:
-        return self._table.agents - self._hosts.keys() - self._own - self.owners.by_address.keys()
-
-    def _unmet_hosts(self, members: Mapping[NodeId, Member]) -> dict[str, HostNews]:
-        """The hosts of backends that may be members, although this node has not met them since its start."""
-        if not (self._strangers or self._began_cut_off or self._out_at_start):
-            return {}
-        for address in self._out_at_start.keys() & self._hosts.keys():
-            del self._out_at_start[address]
-        probes = self.states.probes.hosts
-        self._strangers = {
-            address: gossip
-            for address, gossip in self._strangers.items()
-            if address in self._table.agents
-            and address not in self._hosts
-            and not (address in probes and probes[address].verdict is Verdict.GOOD)
-        }
-        self._began_cut_off &= _is_alone(members)
-        unmet = self._unknown_hosts() if self._began_cut_off else ()
-        # The port is a guess. So its silence alone takes no backend out: only a host with a TCP backend can be judged.
-        return {
-            address: HostNews(gossip, GOSSIP_PORT)
-            for address, gossip in (dict.fromkeys(unmet, Gossip.UNHEARD) | self._strangers).items()
-            if gossip is Gossip.SUSPECTED
-            or any(vip.key.protocol is Protocol.TCP for vip, _ in self._table.backends_on(address))
-        }
-
     def _may_be_wanted(self, sources: Iterable[SourceSnapshot]) -> Iterator[VIPKey | None]:
         """The VIPs that unreadable or invalid sources may want; None means any."""
         for source in sources:
             unknown = {None} if source.state is None else source.state.unknown
             yield from (key for key in unknown if key is not None)
             # Earlier claims in the store stand in for the source; without them it may want anything.
-            if None in unknown and (source.publish == "none" or not self._has_old_claims):
+            if None in unknown and (source.publish == "none" or not self._start.had_claims):
                 yield None
-
-
-def _is_alone(members: Mapping[NodeId, Member]) -> bool:
-    return not any(member.status in {MemberStatus.ALIVE, MemberStatus.SUSPECT} for member in members.values())
