@@ -187,8 +187,8 @@ class Controller:
 
     def _last_edits(self, source: str) -> edits.Edits:
         me = self._store.me
-        marks = (entry.value for entry in self._store.entries(edits.PREFIX) if entry.owner == me)
-        return edits.Edits(source, self._builder.claims.claims_by(me, source), marks)
+        stamps = (entry.value for entry in self._store.entries(edits.PREFIX) if entry.owner == me)
+        return edits.Edits(source, self._builder.claims.claims_by(me, source), stamps)
 
     def set_local(self, entries: Mapping[str, bytes], published: Collection[str]) -> bool:
         return self._reader.set_local(entries, published)

@@ -115,13 +115,13 @@ class Departures:
         while True:
             self._changed = trio.Event()
             # The nodes take turns, so that most of them find the work done.
-            place = sum(node < self._store.me for node in self._membership.reachable)
-            await trio.sleep(_PAUSE_MIN_SECONDS + min(place, _TURNS_MAX) * _TURN_SECONDS)
+            position = sum(node < self._store.me for node in self._membership.reachable)
+            await trio.sleep(_PAUSE_MIN_SECONDS + min(position, _TURNS_MAX) * _TURN_SECONDS)
             self._read_goodbyes()
             self._keep_names()
             with suppress(StoreError):  # the status reports a store that cannot be written
                 await self._tidy()
-                await self._publish_goodbyes(is_publisher=place < _PUBLISHERS)
+                await self._publish_goodbyes(is_publisher=position < _PUBLISHERS)
             with trio.move_on_after(pause):
                 await self._changed.wait()
             pause = _PAUSE_MIN_SECONDS if self._changed.is_set() else min(2 * pause, _PAUSE_MAX_SECONDS)
@@ -183,15 +183,15 @@ class Departures:
                 await store.update(leftovers.left_key(node), Assign(b"1"))
 
     async def _end_drains(self, gone: set[NodeId], alive: set[NodeId], *, kept: set[NodeId]) -> None:
-        store, marked = self._store, self._controller.left_drained()
-        ended = (gone | marked) - alive - kept
+        store, left_drained = self._store, self._controller.left_drained()
+        ended = (gone | left_drained) - alive - kept
         if not store.is_complete or trio.current_time() < self._started_at + _SETTLED_SECONDS:
             ended &= gone
-        for node in sorted(ended & marked & self._controller.drained_nodes()):
+        for node in sorted(ended & left_drained & self._controller.drained_nodes()):
             await self._set_list(node, frozenset())  # no VIP has a backend at any of them
         for node in sorted(ended):
             await leftovers.remove_drain(store, node)
-        for node in sorted(marked & (ended | alive)):
+        for node in sorted(left_drained & (ended | alive)):
             await store.update(leftovers.left_key(node), Remove())
 
     def _drained_with_backends(self, known: dict[NodeId, Member], alive: set[NodeId]) -> dict[NodeId, frozenset[str]]:

@@ -23,8 +23,8 @@ from pyminuteman.controller.floating.keeper import LanKeeper
 from pyminuteman.controller.floating.peers import Peer, Peers, Role
 from pyminuteman.controller.floating.report import FloatingStatus, View
 from pyminuteman.controller.floating.segment import Segment
+from pyminuteman.controller.floating.self_tests import SelfTests
 from pyminuteman.controller.floating.services import FloatingService, name_of, services_at
-from pyminuteman.controller.floating.trials import Trials
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.floating.forwarding import why_not_forwarding
@@ -47,7 +47,7 @@ class FloatingAddresses:
         self._keeper, self._runner, self._setup = keeper, runner, setup
         self._addresses = addresses = setup.settings.floating
         self._peers = {address: Peers() for address in addresses}
-        self._trials, self._firewall = Trials(), FirewallWatch()
+        self._self_tests, self._firewall = SelfTests(), FirewallWatch()
         self._views: list[View] = []
         self._entries: dict[str, bytes] = {}
         self._desired: tuple[DesiredState | None, dict[ServiceKey, FloatingService]] = None, {}
@@ -76,7 +76,7 @@ class FloatingAddresses:
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._trials.run)
+            nursery.start_soon(self._self_tests.run)
             nursery.start_soon(self._firewall.run)
             while True:
                 self._review()
@@ -102,7 +102,7 @@ class FloatingAddresses:
         for address, others in self._peers.items():
             others.follow(runner.store.get_all(peers.PREFIX + address), members)
         services, in_kernel = self._services(), self._served()
-        works = self._trials.judge(self._doubted(services, in_kernel or frozenset()), len(members) + 1)
+        works = self._self_tests.judge(self._doubted(services, in_kernel or frozenset()), len(members) + 1)
         self._firewall.ways = self._ways(services)
         works |= dict.fromkeys(self._firewall.blocked, False)
         served = None if in_kernel is None else frozenset(key.address for key in in_kernel)

@@ -139,7 +139,7 @@ def _without_doubtful(group: Sequence[Candidate], wanted: Sequence[Candidate], s
     if len(calm) == len(group):
         return calm
     answering = _better_than(Trouble.FLAPPING, group)
-    # One that has just returned from a lapse is waiting, but is as much a sign of overload as the others.
+    # One that has just returned from a hiccup is waiting, but is as much a sign of overload as the others.
     strained = [one for one in group if Trouble.STRAINED <= one.trouble <= Trouble.OVERLOADED]
     if len(strained) > len(calm):
         return _better_than(Trouble.SUSPECTED, group)  # the whole VIP is overloaded, and needs all the capacity that it has

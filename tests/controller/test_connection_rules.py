@@ -165,7 +165,7 @@ async def test_a_local_container_gets_hairpin_mode_and_a_rule_for_its_vip() -> N
 
 @on_virtual_clock
 async def test_removed_rules_are_restored_at_once_again_after_a_fight_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    rules = SimpleNamespace(are_there=True, changes=0, mark=lambda: rules.changes, close=lambda: None)
+    rules = SimpleNamespace(are_there=True, changes=0, fingerprint=lambda: rules.changes, close=lambda: None)
     monkeypatch.setattr(rules_keeper, "RulesetWatch", lambda *_, **__: rules)
 
     def restore() -> bool:
@@ -188,7 +188,7 @@ async def test_a_rule_set_that_cannot_be_written_shows_in_the_status_and_delays_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     rules = SimpleNamespace(
-        are_there=True, is_locked=True, attempts=0, changes=0, mark=lambda: rules.changes, close=lambda: None
+        are_there=True, is_locked=True, attempts=0, changes=0, fingerprint=lambda: rules.changes, close=lambda: None
     )
     monkeypatch.setattr(rules_keeper, "RulesetWatch", lambda *_, **__: rules)
 

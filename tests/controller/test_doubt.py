@@ -28,7 +28,7 @@ def stays(host: Host, weights: dict[int, int], seconds: float) -> None:
         assert host.weights() == weights
 
 
-def lapse(host: Host, *numbers: int) -> None:
+def hiccup(host: Host, *numbers: int) -> None:
     """These backends drop SYNs for a moment, as servers with full queues do."""
     host.fails(SILENT, *numbers)
     host.run(1.5)
@@ -152,7 +152,7 @@ def test_the_first_probe_waits_as_long_as_the_default_check_has_measured() -> No
 
 def test_a_vip_that_is_overloaded_as_a_whole_keeps_all_its_backends() -> None:
     host = Host(web())
-    lapse(host, 1, 2, 3)
+    hiccup(host, 1, 2, 3)
     for numbers in ((1, 2), (2, 3), (1, 3), (1, 2, 3)):
         host.fails(SILENT, *numbers)
         stays(host, dict.fromkeys(range(1, 5), 1), 1.5)
@@ -163,7 +163,7 @@ def test_a_vip_that_is_overloaded_as_a_whole_keeps_all_its_backends() -> None:
 def test_the_overload_of_its_siblings_explains_a_first_silence_but_not_for_ever() -> None:
     host = Host(web(**STRICT))
     host.hears(Gossip.ALIVE, 4)
-    lapse(host, 2, 3)
+    hiccup(host, 2, 3)
     host.answers = {key(1): SILENT}
     timing_out = replace(bad(SILENT, has_passed=True), since=host.now)
     host.knows(checks={key(1): timing_out}, only_connects=lambda _: True)
@@ -175,7 +175,7 @@ def test_the_overload_of_its_siblings_explains_a_first_silence_but_not_for_ever(
 
 def test_overload_explains_the_timeouts_of_a_check_and_a_report() -> None:
     host = Host(web(**STRICT))
-    lapse(host, 1, 2, 3, 4)
+    hiccup(host, 1, 2, 3, 4)
     host.answers = {key(1): SILENT, key(2): SILENT}
     timing_out = replace(bad(SILENT, has_passed=True), since=host.now)
     host.knows(checks={key(1): timing_out}, only_connects=lambda _: True, reports={(None, key(2)): ""})
@@ -184,7 +184,7 @@ def test_overload_explains_the_timeouts_of_a_check_and_a_report() -> None:
 
 def test_a_backend_that_dies_during_an_overload_still_goes_out() -> None:
     host = Host(web())
-    lapse(host, 1, 2, 3, 4)
+    hiccup(host, 1, 2, 3, 4)
     host.fails(SILENT, 1)
     host.run(12)
     assert host.out() == {1: "ejected"}
@@ -194,7 +194,7 @@ def test_a_backend_that_dies_during_an_overload_still_goes_out() -> None:
 def test_backends_that_flap_and_then_die_go_out_beside_one_that_answers_well(flaps) -> None:
     host = Host(web(3))
     for _ in range(flaps):
-        lapse(host, 1, 2)
+        hiccup(host, 1, 2)
     host.fails(SILENT, 1, 2)
     host.run(5)
     stays(host, {1: 0, 2: 0, 3: 1}, 30)
@@ -202,13 +202,13 @@ def test_backends_that_flap_and_then_die_go_out_beside_one_that_answers_well(fla
 
 def test_one_overloaded_backend_is_passed_over_while_it_is_silent() -> None:
     host = Host(web())
-    lapse(host, 1)
+    hiccup(host, 1)
     host.fails(SILENT, 1)
     host.run(1.6)
     assert host.out() == {1: "ejected"}
     host.answers.clear()
     host.run(20)
-    assert (host.out(), host.states.probes.backends[key(1)].lapses) == ({}, 0)
+    assert (host.out(), host.states.probes.backends[key(1)].hiccups) == ({}, 0)
 
 
 def test_no_backend_that_answers_waits_while_fewer_than_half_are_in_use() -> None:

@@ -197,5 +197,5 @@ def test_a_vip_that_this_node_does_not_publish_is_no_mistake(host: Host) -> None
     assert host.save(vip("198.18.0.3", TWO), API) == served(API)
 
 
-def test_marks_of_other_sources_and_of_later_releases_are_skipped() -> None:
+def test_stamps_of_other_sources_and_of_later_releases_are_skipped() -> None:
     assert Edits("files", (), [b'["other", "", "x", 1]', b"[]", b"7", b"\xff"]).entries() == {}

@@ -406,7 +406,7 @@ def test_a_silence_that_only_the_hurry_has_noticed_leaves_no_mark() -> None:
     assert host.out() == {1: "ejected"}
     del host.answers[key(1)]
     host.wait(0.3)
-    assert (host.out(), host.states.probes.backends[key(1)].lapses) == ({}, 0)
+    assert (host.out(), host.states.probes.backends[key(1)].hiccups) == ({}, 0)
 
 
 def test_a_distant_backend_gets_its_round_trips() -> None:

@@ -77,7 +77,7 @@ def test_a_backend_whose_queue_was_full_waits_until_its_clients_have_gone_elsewh
     assert host.out() == {}
 
 
-def test_after_a_lapse_one_silent_probe_is_enough_if_a_client_waits_too() -> None:
+def test_after_a_hiccup_one_silent_probe_is_enough_if_a_client_waits_too() -> None:
     host = after_a_short_silence()
     host.run(4)
     host.fails(SILENT, 1)

@@ -49,7 +49,7 @@ def web(*hosts: str) -> VIP:
     return VIP(WEB, tuple(map(on, hosts)))
 
 
-def marks(node: Node) -> dict[str, bytes]:
+def tombstones(node: Node) -> dict[str, bytes]:
     return {key: value for key, value in node.controller.orphans.entries.items() if key.startswith(REPLACED)}
 
 
@@ -71,13 +71,13 @@ def test_a_deletion_ends_only_that_vip_and_only_until_the_other_node_is_back() -
     define(node)
     assert node.weights() == {HERE: 1}
     node.members = members((record(2, THERE), ALIVE))
-    assert (node.weights(), marks(node)) == ({HERE: 1} | BOTH, {})
+    assert (node.weights(), tombstones(node)) == ({HERE: 1} | BOTH, {})
 
 
 def test_a_node_that_is_merely_cut_off_ends_nothing() -> None:
     node = survivor(mine=claimed(Backend(HERE, 8080)), theirs=OLD)
     define(node, web(HERE))  # only the backend's host is new
-    assert (node.weights(after=600), marks(node)) == ({HERE: 1} | BOTH, {})
+    assert (node.weights(after=600), tombstones(node)) == ({HERE: 1} | BOTH, {})
 
 
 def test_an_edit_waits_for_a_daemon_that_may_be_restarting() -> None:
@@ -172,27 +172,27 @@ def test_a_definition_in_another_source_replaces_even_a_hosts_own_backends() -> 
     assert node.weights() == {HERE: 1}
 
 
-def test_a_mark_holds_on_other_nodes_for_one_version_and_few_of_them_repeat_it() -> None:
+def test_a_tombstone_holds_on_other_nodes_for_one_version_and_few_of_them_repeat_it() -> None:
     editor, node = survivor(mine=OLD, theirs=OLD), survivor(mine={}, theirs=OLD)
     define(editor)
     crowd = [replace(record(0, f"10.0.1.{number}"), id=NodeId(number.to_bytes(16))) for number in range(1, 10)]
     node.members |= members(*((one, ALIVE) for one in crowd))
-    write(node, crowd[0].id, marks(editor) | {f"{REPLACED}nobody": b"\xff"})
-    assert (node.weights(), marks(node)) == ({}, {})
+    write(node, crowd[0].id, tombstones(editor) | {f"{REPLACED}nobody": b"\xff"})
+    assert (node.weights(), tombstones(node)) == ({}, {})
     write(node, OTHER, OLD | BY_HAND)
     assert node.weights() == BOTH
 
 
-def test_a_node_that_is_back_voids_the_marks_on_its_definitions() -> None:
+def test_a_node_that_is_back_voids_the_tombstones_on_its_definitions() -> None:
     node = Node(own=OLD | BY_HAND, others={f"{REPLACED}{ME}/{next(iter(OLD))}": b"2 5"})
     node.begin()
-    assert (node.weights(after=5), marks(node)) == (BOTH, {REPLACED: b""})
+    assert (node.weights(after=5), tombstones(node)) == (BOTH, {REPLACED: b""})
 
 
 def test_a_node_keeps_the_old_definition_until_it_has_the_new_one() -> None:
     editor, node = survivor(mine=OLD, theirs=OLD), survivor(mine={}, theirs=OLD)
     define(editor, web(HERE))
-    write(node, THIRD, marks(editor))
+    write(node, THIRD, tombstones(editor))
     assert node.weights() == BOTH
-    write(node, THIRD, marks(editor) | claimed(on(HERE)))
+    write(node, THIRD, tombstones(editor) | claimed(on(HERE)))
     assert node.weights() == {HERE: 1}

@@ -34,14 +34,14 @@ def command(there: Inside, line: str) -> None:
 @pytest.mark.parametrize(
     ("name", "address"), [("iptables-legacy", "127.0.0.1"), ("ip6tables-legacy", "::1"), ("iptables-nft", "127.0.0.1")]
 )
-def test_the_mark_follows_rules_and_not_traffic(there: Inside, name: str, address: str) -> None:
+def test_the_fingerprint_follows_rules_and_not_traffic(there: Inside, name: str, address: str) -> None:
     command(there, f"{name} -w -A OUTPUT -p tcp --dport 80")
     with closing(RulesetWatch(there.path)) as watch:
-        before = watch.mark()
+        before = watch.fingerprint()
         there.run(lambda: greeting(address, 80))
-        assert watch.mark() == before
+        assert watch.fingerprint() == before
         command(there, f"{name} -w -R OUTPUT 1 -p tcp --dport 81")
-        assert watch.mark() != before
+        assert watch.fingerprint() != before
 
 
 def test_nothing_is_done_at_rest_and_a_fight_slows_down(there: Inside) -> None:

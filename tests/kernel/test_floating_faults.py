@@ -312,7 +312,7 @@ def test_only_the_holder_answers_beside_kube_proxy_macvlan_and_new_bridges(lan: 
             assert lan.observer.ask(lan.floating) == {mac_of(holder)}  # no bridge answers, not even the holder's
             for node in lan.nodes:
                 add_macvlan(node)
-            time.sleep(2 * WATCH_SECONDS)  # a holder yields to a rival after two seconds
+            time.sleep(2 * WATCH_SECONDS)  # a holder yields to a contender after two seconds
             lan.ip("near", f"neighbour flush dev {DEVICE}")
             assert lan.wait_until_calm() == holder
         with lan.drained(holder):

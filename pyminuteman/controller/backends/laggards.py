@@ -77,7 +77,7 @@ class Laggards:
         states.is_full = self._is_full
 
     def _is_full(self, vip: VIP, backend: Backend, now: float) -> bool:
-        history = self.samples.histories.get(self._place(vip, backend))
+        history = self.samples.histories.get(self._endpoint(vip, backend))
         return history is not None and history.has_backlog(now)
 
     def note(self, segments: Iterable[Segment], now: float) -> None:
@@ -114,7 +114,7 @@ class Laggards:
         for vip, backend in self._states.backends_at(BackendKey(*server)):
             if vip.key.protocol is not Protocol.TCP or not is_watched(vip):
                 continue
-            if not any(self.samples.is_lossy(self._place(vip, one), now) for one in vip.backends):
+            if not any(self.samples.is_lossy(self._endpoint(vip, one), now) for one in vip.backends):
                 self._states.suspect_early(vip, backend, now)
             return
 
@@ -128,7 +128,7 @@ class Laggards:
         self._named = set()
         for (key, _), servers in suspects.items():
             vip = self._states.table.vips[key]
-            usable = {self._place(vip, one): one for one in self._states.usable(vip, next(iter(servers))[0])}
+            usable = {self._endpoint(vip, one): one for one in self._states.usable(vip, next(iter(servers))[0])}
             judge = self._by_samples if key.protocol is Protocol.TCP else self._by_refusals
             named = judge(servers & usable.keys(), self._peers(vip, usable), now)
             # If more than half are bad, the latest go first. Clients have met those, and should try the others.
@@ -199,6 +199,6 @@ class Laggards:
         vips = (vip for vip, _ in self._states.backends_at(BackendKey(*server)))
         return [(vip.key, ":" in server[0]) for vip in vips if vip.key.protocol is protocol and is_compared(vip)]
 
-    def _place(self, vip: VIP, backend: Backend) -> RawEndpoint:
-        place = place_of_backend(vip, backend, self._states.table.own_addresses)
-        return place.address, place.port
+    def _endpoint(self, vip: VIP, backend: Backend) -> RawEndpoint:
+        endpoint = place_of_backend(vip, backend, self._states.table.own_addresses)
+        return endpoint.address, endpoint.port

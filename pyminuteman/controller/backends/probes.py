@@ -7,7 +7,7 @@ A probe is the beginning of one TCP connection. Times are seconds of a monotonic
    the first.
 3. A probe waits twice the last measured round trip. After that it counts as missed, but goes on listening. A late answer is
    still an answer, and is no flap.
-4. A silence that ends soon is a *lapse*. An overloaded server has many and a dead one has none, so after a lapse it takes
+4. A silence that ends soon is a *hiccup*. An overloaded server has many and a dead one has none, so after a hiccup it takes
    longer until a silence is believed. But one silent probe then steers connections away, if a client's packet was lost too.
 5. A backend that returns from a short silence must answer for a while. So must one that fails again within
    ``FLAP_SECONDS`` of its return, and that while doubles each time.
@@ -47,7 +47,7 @@ LISTEN_SECONDS: Final = 3.0
 UNATTENDED_SECONDS: Final = 60.0
 """A host that answers for this long without its daemon is like one that never had one."""
 _STRAIN_SECONDS: Final = 15.0
-"""Lapses are forgotten after this long without another."""
+"""Hiccups are forgotten after this long without another."""
 _REPEATED_SYN_SECONDS: Final = 0.9
 """An answer that is this much later than usual is to the SYN that Linux repeats after a second (TCP_TIMEOUT_INIT)."""
 _EAGER_SECONDS: Final = 0.05
@@ -187,9 +187,9 @@ class Probes:
         probes.own_path_until = min(probes.own_path_until, until)
 
     def share_strain(self, siblings: Collection[BackendKey]) -> None:
-        """Note that these known backends share their clients. If one has lapses, a fresh silence of another may be load too."""
+        """Note that these known backends share their clients. If one has hiccups, another's fresh silence may be load too."""
         records = [self.backends[key] for key in siblings]
-        if not any(probes.lapses for probes in records):
+        if not any(probes.hiccups for probes in records):
             return
         for probes in records:
             if probes.result is Result.SILENT and not probes.has_lasting_silence:
@@ -366,7 +366,7 @@ class Probes:
             return self.policy.shorter_interval_seconds
         if probes.is_on_probation:
             return min(_WATCH_SECONDS, probes.probation_ends_at - now + QUICK_SECONDS)
-        if probes.is_watched or probes.lapses:
+        if probes.is_watched or probes.hiccups:
             return _WATCH_SECONDS
         return inf
 
@@ -388,8 +388,8 @@ def _may_be_a_lost_packet(probes: BackendProbes) -> bool:
         return False
     if probes.syn_lost_at > probes.answered_at:
         return False
-    # After a lapse, a client's lost packet and a probe's are no coincidence. A repeat would often find room in a full queue.
-    return not (probes.lapses and probes.is_asked_for)
+    # After a hiccup, a client's lost packet and a probe's are no coincidence. A repeat would often find room in a full queue.
+    return not (probes.hiccups and probes.is_asked_for)
 
 
 def _pause_after_failure(probes: BackendProbes, now: float) -> float:
@@ -404,20 +404,20 @@ def _pause_after_failure(probes: BackendProbes, now: float) -> float:
 def _outline(probes: BackendProbes) -> tuple[object, ...]:
     """What decisions depend on."""
     silence = probes.has_missed_for_long, probes.has_lasting_silence, probes.is_dead
-    return probes.result, probes.is_on_probation, bool(probes.lapses), silence
+    return probes.result, probes.is_on_probation, bool(probes.hiccups), silence
 
 
 def _end_silence(probes: BackendProbes, probe: Probe, now: float, *, is_late: bool) -> None:
-    """Count a lapse if this answer shows that packets were lost, and not just slow."""
+    """Count a hiccup if this answer shows that packets were lost, and not just slow."""
     was_silent = probes.is_repeating or probes.result is Result.SILENT
     was_repeated = not probe.path and now - probe.began_at >= probes.round_trip_seconds + _REPEATED_SYN_SECONDS
     if probes.is_dead:
-        probes.lapses = 0  # that was an outage
+        probes.hiccups = 0  # that was an outage
     elif was_repeated or (was_silent and not is_late):
-        probes.lapses += 1
-        probes.lapsed_at = now
-    elif now - probes.lapsed_at > _STRAIN_SECONDS:
-        probes.lapses = 0
+        probes.hiccups += 1
+        probes.hiccup_at = now
+    elif now - probes.hiccup_at > _STRAIN_SECONDS:
+        probes.hiccups = 0
     probes.silent_seconds = 0.0
     probes.silent_probes = 0
     probes.has_strained_sibling = False
@@ -442,7 +442,7 @@ def _note_pass(probes: BackendProbes, now: float, *, is_late: bool) -> None:
         probes.streak = 0
         if not is_late:  # else it never failed: the probe was impatient
             probes.flaps += probes.is_flap
-            if probes.result is Result.SILENT and probes.lapses:
+            if probes.result is Result.SILENT and probes.hiccups:
                 # A queue that was full has room for this probe, and not yet for clients that are about to repeat their SYNs.
                 probes.flaps = max(probes.flaps, 1)
             probes.returned_at = now

@@ -18,8 +18,8 @@ DEAD_SECONDS: Final = 10.0
 """Silence of this length is proof. It is longer than a paused machine or a flapping link is away."""
 FLAP_SECONDS: Final = 120.0
 _LASTING_SECONDS: Final = (3.0, 10.0, 20.0)
-"""How long a silence must last to be believed, by the number of lapses. A server with 40 % too many clients drops about four of
-five SYNs, since those clients repeat theirs. So it often misses a dozen probes in a row, and practically never eighty."""
+"""How long a silence must last to be believed, by the number of hiccups. A server with 40 % too many clients drops about four
+of five SYNs, since those clients repeat theirs. So it often misses a dozen probes in a row, and practically never eighty."""
 DEAD_PROBES: Final = 10
 """It takes so many silent probes too. After the answer to a repeated SYN, each waits for 2 s, and five of them prove little."""
 _PROBATION_MAX_SECONDS: Final = 60.0
@@ -71,7 +71,7 @@ class BackendProbes(Scheduled):
         reported: The check that another node reports as failing: "" for TCP, or an HTTP path. Probes then make that check.
         own_path: The HTTP path that it must pass while ``must_prove``, until ``own_path_until``.
         silent_seconds: For how long probes have seen its present silence. Time in which this process stood still is left out.
-        has_strained_sibling: Whether another backend of one of its VIPs had lapses when this silence was still short.
+        has_strained_sibling: Whether another backend of one of its VIPs had hiccups when this silence was still short.
         syn_lost_at: When a client's SYN was last overdue.
         returned_at: When it last passed a probe after a failure.
         is_on_probation: Whether it answers, but not yet for long enough.
@@ -94,8 +94,8 @@ class BackendProbes(Scheduled):
     silent_probes: int = 0
     has_strained_sibling: bool = False
     syn_lost_at: float = -inf
-    lapses: int = 0
-    lapsed_at: float = -inf
+    hiccups: int = 0
+    hiccup_at: float = -inf
     returned_at: float = -inf
     is_on_probation: bool = False
     is_flap: bool = False
@@ -113,8 +113,8 @@ class BackendProbes(Scheduled):
     @property
     def has_lasting_silence(self) -> bool:
         """Whether it has been silent for longer than lost packets or its load can explain."""
-        lapses = max(self.lapses, self.has_strained_sibling)  # they share their clients, and so their load
-        return self.silent_seconds >= _LASTING_SECONDS[min(lapses, len(_LASTING_SECONDS) - 1)]
+        hiccups = max(self.hiccups, self.has_strained_sibling)  # they share their clients, and so their load
+        return self.silent_seconds >= _LASTING_SECONDS[min(hiccups, len(_LASTING_SECONDS) - 1)]
 
     @property
     def is_dead(self) -> bool:

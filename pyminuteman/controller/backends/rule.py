@@ -43,7 +43,7 @@ class Siblings(NamedTuple):
 
     Attributes:
         answer: Whether any answers.
-        answer_well: Whether any that has no lapses does.
+        answer_well: Whether any that has no hiccups does.
         are_full: Whether connections queue up at half of them or more.
         have_live_host: Whether any that may be used is on a host that is not suspected.
     """
@@ -115,8 +115,8 @@ def grade(evidence: Evidence) -> Grade:
         of_probes = Trouble.NONE  # it is the same silence, and the check is the better explanation
     trouble = max(of_checks, of_probes, _of_host(evidence), _OF_LAG[evidence.lag], evidence.admission)
     if not _moves_clients(trouble, evidence):
-        has_lapses = evidence.probes is not None and evidence.probes.lapses > 0  # they still show that the VIP is overloaded
-        return Grade(Trouble.STRAINED if has_lapses else Trouble.NONE, is_unhealthy=False, is_excused=True)
+        has_hiccups = evidence.probes is not None and evidence.probes.hiccups > 0  # they still show that the VIP is overloaded
+        return Grade(Trouble.STRAINED if has_hiccups else Trouble.NONE, is_unhealthy=False, is_excused=True)
     return Grade(trouble, is_unhealthy)
 
 
@@ -208,7 +208,7 @@ def _of_default_check(evidence: Evidence) -> Trouble:
     if evidence.is_reported:
         return _of_report(evidence)
     probes = evidence.probes
-    if evidence.is_timing_out and probes is not None and probes.fails and not probes.lapses:
+    if evidence.is_timing_out and probes is not None and probes.fails and not probes.hiccups:
         return Trouble.ACCUSED
     return Trouble.NONE
 
@@ -224,7 +224,7 @@ def _of_report(evidence: Evidence) -> Trouble:
         return Trouble.UNHEALTHY
     if not evidence.is_tcp:
         return Trouble.UNHEALTHY  # flows cannot be steered without being moved
-    if probes.lapses:
+    if probes.hiccups:
         return Trouble.NONE  # overload explains the report, and the probes are graded by themselves
     return Trouble.ACCUSED
 
@@ -283,7 +283,7 @@ def _of_history(probes: BackendProbes, *, is_in_use: bool) -> Trouble:
         return Trouble.UNPROVEN
     if probes.is_on_probation and not is_in_use:  # once it was needed and is back, taking it out again would be one more flap
         return Trouble.FLAPPING
-    if probes.lapses:
+    if probes.hiccups:
         return Trouble.STRAINED
     return Trouble.NONE
 
@@ -305,8 +305,8 @@ def _of_silence(probes: BackendProbes, evidence: Evidence) -> Trouble:
     if evidence.siblings.are_full and not probes.has_missed_for_long and evidence.before < Trouble.FLAPPING:
         return Trouble.NONE  # its queue has only been the first to overflow, and the others have no room for its clients
     if probes.has_missed_for_long and evidence.siblings.answer_well:
-        return Trouble.SILENT  # load would strain that sibling too, so earlier lapses explain nothing
-    if probes.lapses and not probes.has_lasting_silence:
+        return Trouble.SILENT  # load would strain that sibling too, so earlier hiccups explain nothing
+    if probes.hiccups and not probes.has_lasting_silence:
         return Trouble.OVERLOADED
     return Trouble.SILENT
 

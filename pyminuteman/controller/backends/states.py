@@ -342,7 +342,7 @@ class BackendStates:
         if not any(probes.has_missed_for_long and not probes.has_lasting_silence for probes in of_family.values()):
             return rule.Siblings(answer, are_full=are_full)  # the second question would cost probes, and change no grade
         records = self.probes.backends
-        calm = [backend for backend in others if backend.key not in records or not records[backend.key].lapses]
+        calm = [backend for backend in others if backend.key not in records or not records[backend.key].hiccups]
         return rule.Siblings(answer, self.find_answering(vip, calm, since, now) is Verdict.GOOD, are_full)
 
     def _limit_own_path(self, backend: Backend, now: float) -> None:
@@ -386,7 +386,7 @@ class BackendStates:
     def suspect_early(self, vip: VIP, backend: Backend, now: float) -> None:
         """Probe because a client's SYN is overdue. That is one lost packet, so one silent probe decides."""
         probes = self._probes_of(vip, backend)
-        if not probes.lapses and not probes.fails:
+        if not probes.hiccups and not probes.fails:
             self.probes.note_lost_syn(backend.key, now)
             self.suspect(vip, [backend], Result.REFUSED, now)  # as urgently as after a refusal, since a client is waiting
 

@@ -243,11 +243,11 @@ class Absences:
 
     def publish(self, live: Collection[NodeId], left_out: Collection[tuple[NodeId, str]], now: float) -> None:
         """Bring :attr:`entries` up to date. ``live`` are the other live members, and ``left_out`` claims not to publish."""
-        place = sum(node < self._store.me for node in live) if self.known else 0
+        position = sum(node < self._store.me for node in live) if self.known else 0
         published = {
             owner: (absence.notice, tuple(claim for head, claim in absence.claims.items() if (owner, head) not in left_out))
             for owner, absence in self.known.items()
-            if self._is_my_turn(owner, place, live, now)
+            if self._is_my_turn(owner, position, live, now)
         }
         if published == self.published:
             return
@@ -257,17 +257,17 @@ class Absences:
             self.entries |= {f"{ORPHAN}{owner}/{key}": value for key, value in encode(claims).items()}
             self.entries[f"{ABSENT}{owner}"] = notice.encode()  # last, because it makes the copies count
 
-    def _is_my_turn(self, owner: NodeId, place: int, live: Collection[NodeId], now: float) -> bool:
+    def _is_my_turn(self, owner: NodeId, position: int, live: Collection[NodeId], now: float) -> bool:
         me, absence = self._store.me, self.known[owner]
         notices = self._notices.get(owner, {})
         publishers = [node for node in notices if node in live and notices[node].rank == absence.notice.rank]
-        if place < COPIES or me in notices:
+        if position < COPIES or me in notices:
             return sum(node < me for node in publishers) < COPIES
         if len(publishers) >= COPIES:
             absence.uncovered_since = inf
             return False
         absence.uncovered_since = min(absence.uncovered_since, now)
-        due = absence.uncovered_since + (place + 1 - COPIES) * _TURN_SECONDS
+        due = absence.uncovered_since + (position + 1 - COPIES) * _TURN_SECONDS
         if now < due:
             self.again_at = min(self.again_at, due)
         return now >= due

@@ -8,8 +8,8 @@ The rules hold for the VIPs of a source, and again for the backends of each VIP.
 3. Later edits are judged by themselves, so an old mistake does not stop a removal.
 4. A stricter policy is no edit. Nothing is kept that the present policy refuses.
 
-The refused and the kept parts of an edit are marked with its number. Each mark is an entry ``edit/ID`` in the store, beside the
-claims, so the rules hold across a restart. Other nodes do not read the marks: to them a kept part is an ordinary claim.
+The refused and the kept parts of an edit are stamped with its number. Each stamp is an entry ``edit/ID`` in the store, beside
+the claims, so the rules hold across a restart. Other nodes do not read the stamps: to them a kept part is an ordinary claim.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ PREFIX: Final = "edit/"
 _VIPS: Final = ""
 """The scope of a source's VIPs. That of a VIP's backends is its key."""
 
-_Marks: TypeAlias = dict[str, int]
+_Stamps: TypeAlias = dict[str, int]
 """The number of an edit, by the name of a part."""
 _Part = TypeVar("_Part", VIP, Backend)
 
@@ -50,25 +50,25 @@ class Edits:
     """
 
     def __init__(self, source: str, claims: Collection[Claim] = (), entries: Iterable[bytes] = ()) -> None:
-        """``claims`` and ``entries`` are what this node published before its restart. Marks of other sources are skipped."""
+        """``claims`` and ``entries`` are what this node published before its restart. Stamps of other sources are skipped."""
         self.kept: list[Kept] = []
         self._source = source
         self._listed: Sequence[VIP] | None = None
         self._served = {claim.vip.key: claim.vip for claim in claims}
         self._without_check = {claim.vip.key: claim for claim in claims if claim.check_kind is not None}
         """Claims from before the restart whose checks cannot be run, because the store does not have their secrets."""
-        self._marks: dict[str, _Marks] = {}
+        self._stamps: dict[str, _Stamps] = {}
         for entry in entries:
             with suppress(ValueError, TypeError):  # of a later release
                 owner, scope, part, edit = json.loads(entry)
                 if owner == source:
-                    self._marks.setdefault(str(scope), {})[str(part)] = int(edit)
+                    self._stamps.setdefault(str(scope), {})[str(part)] = int(edit)
 
     def entries(self) -> dict[str, bytes]:
-        """The marks, as entries of the store."""
+        """The stamps, as entries of the store."""
         entries = {}
-        for scope, marks in self._marks.items():
-            for part, edit in marks.items():
+        for scope, stamps in self._stamps.items():
+            for part, edit in stamps.items():
                 identity = blake2b(json.dumps([self._source, scope, part]).encode(), digest_size=8).hexdigest()
                 entries[PREFIX + identity] = json.dumps([self._source, scope, part, edit]).encode()
         return entries
@@ -83,23 +83,23 @@ class Edits:
             unread: Those whose claims the caller keeps, because their descriptions are invalid.
             is_refused: Whether the policy refuses a VIP, or all its backends.
         """
-        if listed is self._listed and not self._marks:
+        if listed is self._listed and not self._stamps:
             return listed, []
-        before, marked = self._served, self._marks
-        self._marks, self.kept = {}, []
+        before, stamped = self._served, self._stamps
+        self._stamps, self.kept = {}, []
         now: dict[VIPKey, VIP] = {}
         for vip in listed:
-            now[vip.key] = yield from self._with_kept_backends(before.get(vip.key, vip), vip, marked, is_refused)
+            now[vip.key] = yield from self._with_kept_backends(before.get(vip.key, vip), vip, stamped, is_refused)
             yield
         self._without_check = {key: claim for key, claim in self._without_check.items() if key not in now}
-        vips, marks = list(now.values()), marked.get(_VIPS, {})
+        vips, stamps = list(now.values()), stamped.get(_VIPS, {})
         # An invalid description is no edit. So such a VIP is still listed, unless it was a kept one.
         for key in unread:
-            if key in before and (str(key) not in marks or is_refused(before[key])):
+            if key in before and (str(key) not in stamps or is_refused(before[key])):
                 now[key] = before[key]
         kept: list[tuple[VIP, list[VIP]]] = []
         if before.keys() - now.keys():
-            kept = yield from self._follow(_VIPS, _by_key(before.values()), _by_key(now.values()), marks, is_refused)
+            kept = yield from self._follow(_VIPS, _by_key(before.values()), _by_key(now.values()), stamps, is_refused)
         claims = []
         for vip, mistakes in kept:
             now[vip.key] = self._with_check(vip, mistakes)
@@ -108,19 +108,19 @@ class Edits:
             else:
                 vips.append(now[vip.key])
         for key in (*unread, *(vip.key for vip, _ in kept)):  # their backends cannot have been edited
-            if str(key) in marked:
-                self._marks[str(key)] = marked[str(key)]
+            if str(key) in stamped:
+                self._stamps[str(key)] = stamped[str(key)]
         self._listed, self._served = listed, now
         return vips, claims
 
     def _with_kept_backends(
-        self, old: VIP, new: VIP, marked: Mapping[str, _Marks], is_refused: Callable[[VIP], bool]
+        self, old: VIP, new: VIP, stamped: Mapping[str, _Stamps], is_refused: Callable[[VIP], bool]
     ) -> Pieces[VIP]:
         if old is new:
             return new
-        marks = marked.get(str(new.key), {})
+        stamps = stamped.get(str(new.key), {})
         before, now = ({_name(backend, vip): backend for backend in vip.backends} for vip in (old, new))
-        kept = yield from self._follow(str(new.key), before, now, marks, lambda one: is_refused(new.with_backends([one])))
+        kept = yield from self._follow(str(new.key), before, now, stamps, lambda one: is_refused(new.with_backends([one])))
         if not kept:
             return new
         backends = {backend.key: backend for backend in new.backends} | {backend.key: backend for backend, _ in kept}
@@ -128,25 +128,30 @@ class Edits:
         return old if vip == old else vip  # the same object, so that its entries and checks are not built again
 
     def _follow(
-        self, scope: str, before: Mapping[str, _Part], now: Mapping[str, _Part], marks: _Marks, refuses: Callable[[_Part], bool]
+        self,
+        scope: str,
+        before: Mapping[str, _Part],
+        now: Mapping[str, _Part],
+        stamps: _Stamps,
+        refuses: Callable[[_Part], bool],
     ) -> Pieces[list[tuple[_Part, list[_Part]]]]:
-        """Apply the rules to one scope, and record its marks. Return each kept part with the refused parts of its edit."""
+        """Apply the rules to one scope, and record its stamps. Return each kept part with the refused parts of its edit."""
         gone = [name for name in before if name not in now]
         if not gone:
             return []
-        suspects = [name for name in now if name in marks or name not in before]
+        suspects = [name for name in now if name in stamps or name not in before]
         refused = yield from _refused(suspects, now, refuses)
         if not refused:
             return []
         was_refused = set((yield from _refused(gone, before, refuses)))
         working = [name for name in gone if name not in was_refused]
-        edits = _edits(refused, working, marks)
+        edits = _edits(refused, working, stamps)
         mistakes: dict[int, list[str]] = {}
         for name in refused:
             mistakes.setdefault(edits[name], []).append(name)
         kept = [name for name in working if edits[name] in mistakes]
         if in_effect := {edits[name] for name in kept}:
-            self._marks[scope] = {name: edit for name, edit in edits.items() if edit in in_effect}
+            self._stamps[scope] = {name: edit for name, edit in edits.items() if edit in in_effect}
         self.kept += [Kept(self._source, name, mistakes[edits[name]][0]) for name in kept]
         parts = {edit: [now[name] for name in names] for edit, names in mistakes.items()}
         return [(before[name], parts[edits[name]]) for name in kept]
@@ -172,13 +177,13 @@ def _refused(names: Iterable[str], parts: Mapping[str, _Part], refuses: Callable
     return refused
 
 
-def _edits(refused: Collection[str], removed: Collection[str], marks: _Marks) -> _Marks:
-    """The edit that each of these parts belongs to. Those without a mark belong to the present one."""
-    present = max(marks.values(), default=0) + 1
-    edits = {name: marks.get(name, present) for name in (*refused, *removed)}
-    if all(name in marks for name in refused):
+def _edits(refused: Collection[str], removed: Collection[str], stamps: _Stamps) -> _Stamps:
+    """The edit that each of these parts belongs to. Those without a stamp belong to the present one."""
+    present = max(stamps.values(), default=0) + 1
+    edits = {name: stamps.get(name, present) for name in (*refused, *removed)}
+    if all(name in stamps for name in refused):
         return edits
-    retyped = {edit for name, edit in marks.items() if name not in edits}  # rule 2
+    retyped = {edit for name, edit in stamps.items() if name not in edits}  # rule 2
     return {name: present if edit in retyped else edit for name, edit in edits.items()}
 
 

@@ -49,9 +49,9 @@ _EXTRAS: Final = (HALTED, NO_RETRY, OPTIONS, BACKUP, CHECK, HOST_NAME)
 PREFIXES: Final = (PREFIX, *_EXTRAS)
 WRITTEN: Final = "written-sources"
 """The key under which a node lists those of its sources that operators write, one on each line."""
-_PLACED_FIELDS: Final = ("scheduler", "flags", "persistence", "forward", "drain_seconds", "second_chance", "check")
+_POSITIONAL_FIELDS: Final = ("scheduler", "flags", "persistence", "forward", "drain_seconds", "second_chance", "check")
 """The settings that released nodes expect in the head or in an entry of their own. This list never grows."""
-_OPTION_FIELDS: Final = tuple(setting.field for setting in SETTINGS if setting.field not in _PLACED_FIELDS)
+_OPTION_FIELDS: Final = tuple(setting.field for setting in SETTINGS if setting.field not in _POSITIONAL_FIELDS)
 """All other settings. Their values are stored as the model has them, so they must be numbers, texts or booleans."""
 FAULTS_KEPT: Final = 100
 """Malformed entries reported individually; further ones are only counted."""

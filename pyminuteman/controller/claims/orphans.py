@@ -61,8 +61,8 @@ class Orphans:
     @property
     def entries(self) -> dict[str, bytes]:
         """Those of this node, to be published."""
-        marks = self._replacements.entries
-        return self.absences.entries | marks if marks else self.absences.entries
+        tombstones = self._replacements.entries
+        return self.absences.entries | tombstones if tombstones else self.absences.entries
 
     @property
     def again_at(self) -> float:
@@ -91,11 +91,11 @@ class Orphans:
         kept: dict[ClaimId, Claim] = {}
         silent: set[ClaimId] = set()
         self._replacements.review(members, forgotten=forgotten, stays=partial(_stays, addresses=addresses), now=now)
-        ended = self._claims.hide(self._replacements.marks)
+        ended = self._claims.hide(self._replacements.tombstones)
         for owner, absence in self.absences.known.items():
             is_gone = owner in forgotten or _has_left(members.get(owner), absence)
             for head, whole in tuple(absence.claims.items()):
-                if is_gone or (owner, head) in self._replacements.marks:
+                if is_gone or (owner, head) in self._replacements.tombstones:
                     absence.remove(head, None)
                     ended.append(whole)
                     continue
@@ -219,5 +219,5 @@ def _on_own_host(claim: Claim, addresses: _Addresses) -> list[Backend]:
     if (host := addresses.get(NodeId.parse(claim.node))) is not None:
         return [one for one in claim.vip.backends if (one.agent or one.address) in host]
     # This node has never met it, so any host that is no member may be its own.
-    placed = [one for one in claim.vip.backends if one.agent]
-    return [one for one in placed if not any(one.agent in known for known in addresses.values())]
+    hosted = [one for one in claim.vip.backends if one.agent]
+    return [one for one in hosted if not any(one.agent in known for known in addresses.values())]

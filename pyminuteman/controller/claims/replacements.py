@@ -5,7 +5,7 @@ Such an edit replaces the absent node's definition without waiting for its lease
 1. Only an edit counts, so a node that is merely cut off ends nothing.
 2. It takes effect when the other node has been away for :data:`AWAY_SECONDS`, so a daemon that merely restarts loses nothing.
 3. A definition of only its own host's backends is no copy of the others. It ends when the last live one is deleted.
-4. The result is a *mark*, ``absent/replaced/NODE/HEAD``. It holds for one version of the node's entries, while it is away.
+4. The result is a *tombstone*, ``absent/replaced/NODE/HEAD``. It holds for one version of the node's entries, while it is away.
    Older nodes skip that key, and learn of the removal from the node's absence when its lease is over.
 """
 
@@ -31,9 +31,9 @@ REPLACED: Final = f"{ABSENT}replaced/"
 AWAY_SECONDS: Final = 10.0
 """As long as a host must be silent to count as dead."""
 _DEFINED: Final = b" defined"
-"""Ends a mark whose VIP is not deleted. A node that lacks the new definition is better off with the old one."""
+"""Ends a tombstone whose VIP is not deleted. A node that lacks the new definition is better off with the old one."""
 _PUBLISHERS: Final = 8
-"""In a small cluster each node has the marks on its disk. In a large one, that would fill the store."""
+"""In a small cluster each node has the tombstones on its disk. In a large one, that would fill the store."""
 
 ClaimId: TypeAlias = tuple[NodeId, str]
 """An absent node, and the key of its claim's head."""
@@ -62,14 +62,14 @@ class Replacements:
     """Follows the edits of VIPs that absent nodes define.
 
     Attributes:
-        marks: The definitions that are replaced, each with the version of its node's entries.
+        tombstones: The definitions that are replaced, each with the version of its node's entries.
         entries: Those of this node, to be published.
         of_dead: The other definitions of the nodes that have been away for long enough.
         again_at: When the next node will have been.
     """
 
     def __init__(self, store: StoreReader, claims: ClaimTable, absences: Absences) -> None:
-        self.marks: dict[ClaimId, bytes] = {}
+        self.tombstones: dict[ClaimId, bytes] = {}
         self.entries: dict[str, bytes] = {}
         self.of_dead: list[Claim] = []
         self.again_at = inf
@@ -79,7 +79,7 @@ class Replacements:
         self._away_since: dict[NodeId, float] = {}
 
     def update(self, changes: Changes) -> None:
-        """Read the marks of all nodes, if any has changed."""
+        """Read the tombstones of all nodes, if any has changed."""
         if not changes.everything and not any(key.startswith(REPLACED) for key in changes.own):
             return
         self._published = set()
@@ -93,9 +93,9 @@ class Replacements:
         owners = self._store.get_all(WRITTEN).keys() | self._absences.known.keys()
         away = [owner for owner in owners if self._is_away(owner, members) and owner not in forgotten]
         self._away_since = {owner: self._away_since.get(owner, now) for owner in away}
-        self.marks = {
+        self.tombstones = {
             (owner, head): version
-            for (owner, head), version in (*self.marks.items(), *self._published)
+            for (owner, head), version in (*self.tombstones.items(), *self._published)
             if owner in self._away_since
             if version == self._version_of(owner)
         }
@@ -105,13 +105,13 @@ class Replacements:
         for (owner, head), watch in self._watches.items():
             version = self._version_of(owner)
             if ((owner, head), version + _DEFINED) in self._published and watch.is_defined:
-                self.marks[owner, head] = version
+                self.tombstones[owner, head] = version
             due = self._away_since[owner] + AWAY_SECONDS
             if now < due and owner not in self._absences.known:
                 self.again_at = min(self.again_at, due)
             elif watch.is_replaced:
-                self.marks[owner, head] = version
-            elif (owner, head) not in self.marks:
+                self.tombstones[owner, head] = version
+            elif (owner, head) not in self.tombstones:
                 self.of_dead.append(watch.claim)
         self._publish(members)
 
@@ -176,16 +176,16 @@ class Replacements:
 
     def _publish(self, members: Mapping[NodeId, Member]) -> None:
         me = self._store.me
-        place = sum(node < me and not self._is_away(node, members) for node in members) if self.marks else 0
+        position = sum(node < me and not self._is_away(node, members) for node in members) if self.tombstones else 0
         self.entries = {}
-        for (owner, head), version in sorted(self.marks.items()):
+        for (owner, head), version in sorted(self.tombstones.items()):
             key = f"{REPLACED}{owner}/{head}"
             publishers = self._store.get_all(key)
-            if place < _PUBLISHERS or not any(node < me for node in publishers):
+            if position < _PUBLISHERS or not any(node < me for node in publishers):
                 watch = self._watches.get((owner, head))
                 self.entries[key] = version + _DEFINED if watch is not None and watch.is_defined else version
         if any(owner == me for (owner, _), _ in self._published):
-            self.entries[REPLACED] = b""  # any write raises this node's version, which voids the marks on its definitions
+            self.entries[REPLACED] = b""  # any write raises this node's version, which voids the tombstones on its definitions
 
 
 def written_by(store: StoreReader, node: NodeId) -> list[str]:

@@ -4,8 +4,9 @@ The LAN decides: a node takes an address only if nobody answers for it. Gossip c
 fail while the LAN works, or work on another network while the LAN fails. Every move breaks the open connections, so:
 
 1. Nobody takes an address from a holder that answers (:mod:`~pyminuteman.controller.floating.standby`).
-2. A holder lets go if it no longer serves the address, if it loses to a rival (:mod:`~pyminuteman.controller.floating.holder`),
-   or if the standby that would take over is a fitter node (:mod:`~pyminuteman.controller.floating.fitness`).
+2. A holder lets go if it no longer serves the address, if it loses to a contender
+   (:mod:`~pyminuteman.controller.floating.holder`), or if the standby that would take over is a fitter node
+   (:mod:`~pyminuteman.controller.floating.fitness`).
 3. No link, no address. A node without a carrier or without its own address lets go at once, and is silent until it has both.
    A network manager would take a lease for somebody else's configuration, and would not bring the host's own back.
 4. A node sends few packets in any second, counting its kernel's answers to other nodes. Switches that inspect ARP shut a port

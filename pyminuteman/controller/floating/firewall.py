@@ -46,14 +46,14 @@ class FirewallWatch:
             self.devices = ()
             await trio.sleep(_POLL_SECONDS)
         with closing(await trio.to_thread.run_sync(RulesetWatch, None)) as watch:
-            mark, ways = watch.mark(), self.ways
+            fingerprint, ways = watch.fingerprint(), self.ways
             self.devices = await trio.to_thread.run_sync(devices_to_backends, ways.values())
             blocked = await self._read(ways)
             if blocked.keys() - self.blocked.keys():
                 await trio.sleep(_CONFIRM_SECONDS)
                 blocked = {key: cause for key, cause in (await self._read(ways)).items() if key in blocked}
             self.blocked = blocked
-            while watch.mark() == mark and self.ways == ways:  # noqa: ASYNC110 - iptables-legacy gives no notice
+            while watch.fingerprint() == fingerprint and self.ways == ways:  # noqa: ASYNC110 - iptables-legacy gives no notice
                 await trio.sleep(_POLL_SECONDS)
 
     async def _read(self, ways: Mapping[ServiceKey, Way]) -> dict[ServiceKey, str]:

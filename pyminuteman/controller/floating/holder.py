@@ -1,12 +1,12 @@
 """A node's care for the floating addresses that it holds. Pure.
 
 1. It announces an address when it takes it, and repeats that, since announcements can be lost.
-2. It asks for its own addresses once a second. An answer comes from a rival, and then it asks four times a second.
+2. It asks for its own addresses once a second. An answer comes from a contender, and then it asks four times a second.
 3. Of two holders, the one that was cut off yields, since the clients are with the other. Otherwise the higher MAC address
-   yields. A rival that never yields, such as a stranger, wins after two seconds.
-4. Only answers make it yield. A rival that cannot hear does not answer, and could not serve clients either.
+   yields. A contender that never yields, such as a stranger, wins after two seconds.
+4. Only answers make it yield. A contender that cannot hear does not answer, and could not serve clients either.
 5. After a conflict the winner announces again, since some clients have the loser's MAC address.
-6. It also announces every ten seconds or so, unless it hears nothing. A rival may have come and gone while they were apart.
+6. It also announces every ten seconds or so, unless it hears nothing. A contender may have come and gone while they were apart.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _YIELD_AFTER_SECONDS: Final = {
     (False, False): 1.1,
     (False, True): 1.85,
 }
-"""From the rival's first answer. The steps are two questions apart, so that one lost packet does not make both yield."""
+"""From the contender's first answer. The steps are two questions apart, so that one lost packet does not make both yield."""
 
 
 @dataclass(slots=True)
@@ -58,7 +58,7 @@ class Holder:
         self._announced_at: dict[str, float] = {}
         self._conflict: _Conflict | None = None
         self._winner: bytes | None = None
-        """The rival that has just won an address. For a while it wins the others at once."""
+        """The contender that has just won an address. For a while it wins the others at once."""
         self._winner_until = -inf
 
     def take(self, address: str, now: float) -> None:
@@ -67,7 +67,7 @@ class Holder:
         self.ask_at = min(self.ask_at, now + _ASK_SECONDS)
 
     def inherit(self, address: str, now: float) -> None:
-        """Hold an address that the last run has left. The clients know this host already, unless a rival has taken them."""
+        """Hold an address that the last run has left. The clients know this host already, unless a contender has taken them."""
         self.addresses.append(address)
         self._announced_at[address] = self.ask_at = now
 
@@ -97,12 +97,12 @@ class Holder:
             self.ask_at = now
         self._conflict.has_drawn_clients |= has_announced
 
-    def note_answer(self, address: str, rival: bytes, own_mac: bytes, now: float) -> bool:
-        """A rival has answered for an address of ours. Return whether this node must yield it."""
-        has_won = rival == self._winner and now < self._winner_until
-        if not has_won and not self._has_lost(address, own_mac < rival, now):
+    def note_answer(self, address: str, contender: bytes, own_mac: bytes, now: float) -> bool:
+        """A contender has answered for an address of ours. Return whether this node must yield it."""
+        has_won = contender == self._winner and now < self._winner_until
+        if not has_won and not self._has_lost(address, own_mac < contender, now):
             return False
-        self._winner, self._winner_until = rival, now + _WINNER_SECONDS
+        self._winner, self._winner_until = contender, now + _WINNER_SECONDS
         self.ask_at = now + _CONFLICT_ASK_SECONDS
         return True
 

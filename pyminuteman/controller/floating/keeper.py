@@ -129,7 +129,7 @@ class LanKeeper:
         is_renewal = now >= self._renew_at
         if is_renewal:
             self._renew_at = now + _RENEW_SECONDS
-        self._receive()  # first, because a rival's announcement decides whether a deleted lease is put back
+        self._receive()  # first, because a contender's announcement decides whether a deleted lease is put back
         try:
             if is_renewal:
                 await self._follow_links()

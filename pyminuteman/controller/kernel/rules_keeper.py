@@ -1,7 +1,8 @@
 """Puts our packet filter rules back soon after another program has removed or replaced them.
 
-1. At rest it only compares a cheap mark of the ruleset (:mod:`pyminuteman.host.filter.watch`). A change makes it look closely.
-2. The mark is taken before the look, so no change is missed. Our own repair therefore causes one more look, which finds
+1. At rest it only compares a cheap fingerprint of the ruleset (:mod:`pyminuteman.host.filter.watch`). A change makes it look
+   closely.
+2. The fingerprint is taken before the look, so no change is missed. Our own repair therefore causes one more look, which finds
    nothing.
 3. If a program keeps removing the rules, that is reported once, and repairs slow down for as long as it lasts.
 4. A rule set that cannot be written shows in the status, and is retried with back-off. That never delays the other sets.
@@ -95,11 +96,11 @@ class RulesKeeper:
             try:
                 with closing(await trio.to_thread.run_sync(self._open, limiter=self._limiter)) as watch:
                     failures, told = 0, ""
-                    seen = watch.mark()
-                    # A failed attempt may itself change the mark, so a set that fails waits for its retry.
+                    seen = watch.fingerprint()
+                    # A failed attempt may itself change the fingerprint, so a set that fails waits for its retry.
                     pause = await self._look([rules for rules in self._sets if not self._failures[rules.step]])
                     await self._wait_until(trio.current_time() + pause)
-                    while watch.mark() == seen:  # iptables-legacy gives no notice
+                    while watch.fingerprint() == seen:  # iptables-legacy gives no notice
                         await self._wait_until(next_tick(_POLL_SECONDS))
                 await trio.sleep(_SETTLE_SECONDS)
             except (HostSetupError, OSError) as error:  # the namespace may have vanished

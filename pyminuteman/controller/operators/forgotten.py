@@ -38,8 +38,8 @@ async def forget(store: Store, node: NodeId, *, at: float, is_needed: Callable[[
     """
     await store.update(SharedKey.register(f"{PREFIX}{node}"), Assign(int(at).to_bytes(8)))
     newest_first = sorted(store.shared(PREFIX).items(), key=lambda pair: -_time_of(pair[1]))
-    for place, (key, value) in enumerate(newest_first):
-        if place < _KEPT_MAX and _time_of(value) >= at - _KEPT_SECONDS:
+    for position, (key, value) in enumerate(newest_first):
+        if position < _KEPT_MAX and _time_of(value) >= at - _KEPT_SECONDS:
             continue
         if not any(map(is_needed, read_forgotten({key: value}))):
             await store.update(key, Remove())

@@ -52,7 +52,7 @@ _LEGACY: Final = (
 
 
 class RulesetWatch:
-    """Open sockets and files of one namespace. Opening blocks; :meth:`mark` does not. With ``services``, IPVS's count too.
+    """Open sockets and files of one namespace. Only opening blocks. With ``services``, IPVS's count too.
 
     What this kernel lacks, or this process may not read, is left out: then we have no rules there either. Open a new watch
     after each change, which may have loaded a module.
@@ -72,10 +72,10 @@ class RulesetWatch:
     def close(self) -> None:
         self._stack.close()
 
-    def mark(self) -> list[object]:
+    def fingerprint(self) -> list[object]:
         """A value that changes with the rules, and not with their counters."""
         marks: list[object] = [path.exists() for path in self._unloaded]
-        with suppress(OSError):  # then the mark is shorter, which is a change too
+        with suppress(OSError):  # then the fingerprint is shorter, which is a change too
             if self._nft is not None:
                 marks.append(_generation(self._nft))
             for legacy, sock, names in self._legacy:

@@ -21,8 +21,8 @@ _CONNECT_SECONDS: Final = 1.5
 _PAUSE_SECONDS: Final = 0.5
 
 
-class Trials:
-    """The trials of one node. For use in one trio loop."""
+class SelfTests:
+    """The self-tests of one node. For use in one trio loop."""
 
     def __init__(self) -> None:
         self._doubted: Collection[ServiceKey] = ()
