@@ -1,4 +1,4 @@
-"""Rules of the package's structure that its layers (``[tool.importlinter]``) do not say."""
+"""Rules of the package's structure that its layers (``.importlinter``) do not say."""
 
 from __future__ import annotations
 
