@@ -62,7 +62,7 @@ class Firewall:
         self._write()
         self.retried = {address for address, _ in places}
 
-    def want(self, vips: frozenset[str], _served: object) -> None:
+    def want(self, vips: frozenset[str], _served: object, _borrowed: object) -> None:
         self.wanted.append(vips)
 
     def set_hairpin(self, containers: Collection[str]) -> frozenset[str]:
