@@ -7,14 +7,11 @@ the child has no other parent.
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
-from collections.abc import Iterable
-from typing import Final
+from collections import deque
+from collections.abc import Iterable, Mapping
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.membership.adjacency import AdjacencyTable
-
-_TREES_KEPT: Final = 64
 
 
 def breadth_first(table: AdjacencyTable, root: NodeId) -> dict[NodeId, NodeId]:
@@ -131,38 +128,55 @@ class Reachability:
         self._depths[child] = self._depths[parent] + 1
 
 
+def _roots_served(links: Mapping[NodeId, list[NodeId]], parent: NodeId, child: NodeId) -> set[NodeId]:
+    """The roots in whose :func:`breadth_first` tree ``child`` hangs from its neighbour ``parent``.
+
+    From any root, the tree's path to ``child`` always goes on to the lowest id that is one hop nearer. So a single search
+    outwards from ``child``, which takes each level in order of id, finds the paths of all roots.
+    """
+    roots = {parent}
+    level = links[child]
+    seen = {child, *level}
+    while level:
+        farther: list[NodeId] = []
+        for node in sorted(level):
+            for other in links[node]:
+                if other not in seen:
+                    seen.add(other)
+                    farther.append(other)
+                    if node in roots:
+                        roots.add(other)
+        level = farther
+    return roots
+
+
 class Routes:
-    """Shortest-path trees by root, cached until the graph changes."""
+    """Shortest paths, cached until the graph changes."""
 
     def __init__(self, table: AdjacencyTable) -> None:
         self._table = table
-        self._trees: OrderedDict[NodeId, dict[NodeId, NodeId]] = OrderedDict()
-        self._children: dict[NodeId, list[NodeId]] = {}
+        self._tree: dict[NodeId, NodeId] | None = None
+        self._served: dict[NodeId, set[NodeId]] | None = None
 
     def invalidate(self) -> None:
-        self._trees.clear()
-        self._children.clear()
-
-    def tree(self, root: NodeId) -> dict[NodeId, NodeId]:
-        tree = self._trees.get(root)
-        if tree is None:
-            tree = self._trees[root] = breadth_first(self._table, root)
-            if len(self._trees) > _TREES_KEPT:
-                gone, _ = self._trees.popitem(last=False)
-                self._children.pop(gone, None)
-        return tree
+        self._tree = None
+        self._served = None
 
     def children(self, root: NodeId, node: NodeId) -> list[NodeId]:
-        """The children of ``node`` in the tree of ``root``. Cached by root only, because ``node`` is always this node."""
-        children = self._children.get(root)
-        if children is None:
-            children = [child for child, parent in self.tree(root).items() if parent == node and child != root]
-            self._children[root] = children
-        return children
+        """The children of ``node``, which is always this node, in the tree of ``root``.
+
+        It takes one search for each neighbour, however many members send.
+        """
+        if self._served is None:
+            links = {member: self._table.linked_neighbours(member) for member in self._table}
+            self._served = {child: _roots_served(links, node, child) for child in links[node]}
+        return [child for child, roots in self._served.items() if root in roots]
 
     def path(self, target: NodeId) -> tuple[NodeId, ...] | None:
         """The nodes from this one to ``target``, both included; None when no path reaches it."""
-        tree = self.tree(self._table.me)
+        if self._tree is None:
+            self._tree = breadth_first(self._table, self._table.me)
+        tree = self._tree
         if target not in tree:
             return None
         path = [target]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -13,7 +14,7 @@ from hypothesis import strategies as st
 from pyminuteman.addresses import NodeId
 from pyminuteman.membership.adjacency import AdjacencyTable
 from pyminuteman.membership.routing import Reachability, Routes, breadth_first
-from tests.membership.support import CONFIG, EPOCH, ids, make_record, newer
+from tests.membership.support import CONFIG, EPOCH, ids, make_record, newer, seeded
 from tests.support.messages import node_id
 
 WALL = float(EPOCH)
@@ -244,7 +245,7 @@ def test_trees_are_kept_until_the_graph_changes() -> None:
     graph = Graph((0, 1), (1, 2))
     routes = Routes(graph.table)
     assert routes.children(node_id(0), node_id(0)) == [node_id(1)]
-    assert routes.tree(node_id(0)) is routes.tree(node_id(0))
+    assert routes.path(node_id(2)) == (node_id(0), node_id(1), node_id(2))
     graph.claim(0, {1, 2})
     graph.claim(2, {0, 1})
     assert routes.children(node_id(0), node_id(0)) == [node_id(1)]
@@ -254,16 +255,24 @@ def test_trees_are_kept_until_the_graph_changes() -> None:
     assert routes.path(node_id(2)) == (node_id(0), node_id(2))
 
 
-def test_no_more_than_64_trees_are_kept() -> None:
-    graph = Graph((0, 1))
-    routes = Routes(graph.table)
-    first = routes.tree(node_id(0))
-    assert routes.children(node_id(0), node_id(0)) == [node_id(1)]
-    for root in range(100, 164):
-        routes.tree(node_id(root))
-    assert routes.tree(node_id(0)) is not first
-    assert routes.children(node_id(0), node_id(0)) == [node_id(1)]
-    assert routes.tree(node_id(0)) == first
+@pytest.mark.parametrize("edges", [15, 30, 60, 120])
+def test_the_children_are_those_of_a_search_from_the_sender_as_earlier_releases_make_it(edges: int) -> None:
+    rng = seeded(edges)
+    table = Graph(*(pair for _ in range(edges) for pair in pairwise(rng.sample(range(30), 2)))).table
+    for node in table:
+        routes = Routes(table)
+        for root in (*table, node_id(100)):
+            tree = breadth_first(table, root)
+            assert routes.children(root, node) == [child for child in tree if tree[child] == node and child != root]
+
+
+def test_the_graph_is_read_once_however_many_members_send() -> None:
+    table = Graph(*pairwise(range(100))).table
+    routes = Routes(table)
+    with patch.object(table, "linked_neighbours", wraps=table.linked_neighbours) as read:
+        for root in table:
+            routes.children(root, node_id(0))
+    assert read.call_count == 100
 
 
 @pytest.mark.parametrize("root", [100, 5])

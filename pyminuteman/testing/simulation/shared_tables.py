@@ -76,8 +76,10 @@ class _SharedReachability(Reachability):
 class _SharedRoutes(Routes):
     trees: _Trees
 
-    def tree(self, root: NodeId) -> dict[NodeId, NodeId]:
-        return self.trees.of(self._table, root)
+    def children(self, root: NodeId, node: NodeId) -> list[NodeId]:
+        # Here few members send and thousands forward, so one tree for each sender is the cheaper way.
+        tree = self.trees.of(self._table, root)
+        return [child for child in self._table.linked_neighbours(node) if tree.get(child) == node]
 
 
 def share_tables(model: Process, processes: list[Process]) -> None:
