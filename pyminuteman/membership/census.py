@@ -156,7 +156,9 @@ class Census:
         if not self.table.is_newer(encoded):
             self._counters["records_known"] += 1
             self._gossip.mark_known(encoded, sender.id)
-            return []
+            if link is None or encoded.id in self.me.neighbours:
+                return []
+            return self._publish_links(now) if self._has_current_epoch(link.peer) else []
         change = self.table.offer(encoded, wall)
         self._counters["records_new"] += 1
         urgent = change.record.state is MemberState.LEFT or bool(_new_accusations(change))
@@ -271,7 +273,16 @@ class Census:
         )
         encoded = self.table.put(record)
         steps = self._gossip.add_own(encoded, now, urgent=urgent, members=len(self.table))
-        return [*steps, *self._apply(Change(previous, record, was_void=False), now)]
+        return [*steps, *self._apply(Change(previous, record, was_void=False), now), *self._ask_for_missed_epochs()]
+
+    def _ask_for_missed_epochs(self) -> list[Step]:
+        """Ask the neighbours whose new epoch we know only from others. We cannot claim those links until they confirm it."""
+        steps: list[Step] = []
+        for peer in self._active.peers():
+            record = self.table.record(peer.id)
+            if record is not None and record.epoch > peer.epoch:
+                steps.append(Send(peer.endpoint, (RecordRequest((peer.id,)),)))
+        return steps
 
     def _publish_links(self, now: float) -> list[Step]:
         """Publish our links at once or, while the cluster forms, together with their next changes.

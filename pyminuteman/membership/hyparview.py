@@ -7,6 +7,8 @@ Pure. Invariants, by priority:
    so one-sided links do not last.
 3. A node without neighbours is always accepted, evicting a random link if necessary.
 4. While the active view has room, a search is scheduled. It may be brought forward but is never postponed.
+5. A node without neighbours whose last request got no answer may be deaf. It probes a peer before it asks that peer for a link,
+   so that it evicts nobody for a link that it cannot keep.
 
 Differences from the paper:
 
@@ -41,6 +43,8 @@ from pyminuteman.membership.messages import (
     NeighborReply,
     Peer,
     Priority,
+    Probe,
+    ProbeReply,
     Shuffle,
     ShuffleReply,
 )
@@ -61,6 +65,8 @@ class Request:
 
     node: NodeId | None
     priority: Priority | None
+    probed: Endpoint | None = None
+    """Where the request is still to be sent, once the probe with its number is answered."""
 
 
 class HyParView:
@@ -97,6 +103,7 @@ class HyParView:
         self._shuffle_number = 0
         self._shuffle_sent: tuple[NodeId, ...] | None = None
         self._preferred: dict[NodeId, Peer] = {}
+        self._may_be_deaf = False
         self.joins_denied = 0
 
     # -- starting ------------------------------------------------------------------------------------------------------
@@ -203,6 +210,15 @@ class HyParView:
         steps = self._link(link)
         return steps if self.active.is_full else [*steps, *self._plan_search(now)]  # after a success, keep searching
 
+    def on_probe_reply(self, message: ProbeReply, now: float) -> list[Step]:
+        """Send the request that waited for this proof that we can hear."""
+        request = self._requests.get(message.number)
+        if request is None or request.probed is None:
+            return []
+        del self._requests[message.number]
+        self._may_be_deaf = False
+        return self._ask(request.probed, request.node, request.priority, now)
+
     def on_heartbeat_of_stranger(self, sender: Peer, boot: bytes) -> list[Step]:
         """Handle a heartbeat from a non-neighbour: either its acceptance or our Disconnect was lost."""
         if sender.id in self.active:
@@ -262,6 +278,7 @@ class HyParView:
         request = self._requests.pop(timer.number, None)
         if request is None:
             return []
+        self._may_be_deaf = True
         if request.node is not None:
             self.passive.remove(request.node)
             self._preferred.pop(request.node, None)
@@ -343,6 +360,7 @@ class HyParView:
         node = link.peer.id
         if node == self.me.id:
             return []
+        self._may_be_deaf = False
         steps: list[Step] = []
         known = self.active.get(node)
         if known is None and self.active.is_full:
@@ -401,6 +419,9 @@ class HyParView:
             message, timeout = Join(self._number), config.join_timeout_seconds
         else:
             message, timeout = Neighbor(self._number, priority, self._interval_ms), config.neighbor_timeout_seconds
+        if self._may_be_deaf and not len(self.active):
+            self._requests[self._number] = Request(node, priority, probed=endpoint)
+            message = Probe(self._number)
         return [Send(endpoint, (message,)), SetTimer(RequestDue(self._number), now + timeout)]
 
     def _restart_search(self, now: float) -> list[Step]:

@@ -410,7 +410,7 @@ class MembershipNode:
             case Probe():
                 return [Send(sender.endpoint, (ProbeReply(message.number),))]
             case ProbeReply():
-                return self._relays.on_reply(message, sender)
+                return [*self._relays.on_reply(message, sender), *self._views.on_probe_reply(message, now)]
             case IndirectProbe():
                 return self._on_indirect_probe(message, sender, now)
             case IndirectReply():
@@ -518,6 +518,9 @@ class MembershipNode:
         self._admission.unlinked(step.peer)
         self._view_changed = True
         self._counters[f"links_lost_{step.reason.name.lower()}"] += 1
+        if step.reason is DisconnectReason.FAILED:
+            # If we are the accused, the others ignore our links until we publish again, so that must not be put off.
+            self._census.members.end_forming()
         return self._census.link_lost(step.peer, now, accuse=step.accuse)
 
     # -- timers --------------------------------------------------------------------------------------------------------

@@ -27,6 +27,8 @@ from pyminuteman.membership.messages import (
     NeighborReply,
     Peer,
     Priority,
+    Probe,
+    ProbeReply,
     Shuffle,
     ShuffleReply,
 )
@@ -903,3 +905,13 @@ def test_a_cluster_that_has_settled_is_whole_and_each_link_has_two_ends(seed: in
         found |= new
         edge += new
     assert found == set(range(12))
+
+
+def test_a_lone_node_that_got_no_answer_asks_only_a_peer_that_has_answered_a_probe() -> None:
+    views, contact = Setting().views, make_endpoint(1)
+    assert of_type(views.knock(contact, START), Send) == [Send(contact, (Join(1),))]
+    assert views.on_probe_reply(ProbeReply(1), START) == []
+    views.request_due(RequestDue(1), START + 1)
+    assert of_type(views.knock(contact, START + 1), Send) == [Send(contact, (Probe(2),))]
+    assert of_type(views.on_probe_reply(ProbeReply(2), START + 1), Send) == [Send(contact, (Join(3),))]
+    assert views.on_probe_reply(ProbeReply(2), START + 1) == []
