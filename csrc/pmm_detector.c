@@ -32,6 +32,8 @@ struct watch {
 	uint8_t node[PMM_NODE_SIZE];
 	struct pmm_endpoint at;
 	double interval;
+	double round;    /* as its last heartbeat stated; 0 if either end takes no turns */
+	double turn_at;  /* when its last heartbeat came, or should have come */
 	double heard_at; /* directly or by a helper */
 	double heard_directly_at;
 	double beat_at;          /* when the next heartbeat is due */
@@ -45,8 +47,10 @@ struct watch {
 	uint16_t number, their_number;
 	uint64_t probe;
 	bool reprobe, extended, unsure;
-	bool probing; /* a probe is to be sent just now */
-	bool silent;  /* PMM_SILENT was reported */
+	bool overdue;    /* this confirmation began at our own deadline */
+	bool precaution; /* it began only because another neighbour is silent */
+	bool probing;    /* a probe is to be sent just now */
+	bool silent;     /* PMM_SILENT was reported */
 	struct pmm_endpoint helpers[HELPERS_MAX];
 	uint32_t helper_count, helper, helper_end; /* those from `helper` on are still to be asked */
 	struct asker askers[ASKERS_MAX];
@@ -60,6 +64,7 @@ struct pmm_detector {
 	uint64_t probe, random;
 	uint32_t health;
 	double health_at;
+	double rounds_from;
 	uint64_t confirmations, false_alarms;
 	/* Pending replies to indirect probes whose target has been heard since. */
 	struct pmm_output answers[ASKERS_MAX * 4];
@@ -99,6 +104,11 @@ void pmm_detector_free(struct pmm_detector *d)
 static bool is_confirming(const struct watch *w)
 {
 	return w->confirming_until > 0;
+}
+
+static bool takes_turns(const struct watch *w)
+{
+	return w->round > w->interval;
 }
 
 static struct watch *find(struct pmm_detector *d, const uint8_t *node)
@@ -165,7 +175,7 @@ static double deadline(const struct pmm_detector *d, struct watch *w, double now
 	if (w->silent)
 		return INFINITY;
 	if (!is_confirming(w))
-		return w->heard_at + w->interval * (1 + d->options.jitter) + timeout(d, w, now);
+		return w->turn_at + fmax(w->interval, w->round) + w->interval * d->options.jitter + timeout(d, w, now);
 	return w->reprobe ? w->confirming_until - timeout(d, w, w->confirming_until) / 2 : w->confirming_until;
 }
 
@@ -189,9 +199,11 @@ int pmm_detector_watch(struct pmm_detector *d, const uint8_t *node, const struct
 	memcpy(w->node, node, PMM_NODE_SIZE);
 	w->at = *at;
 	w->interval = interval;
-	w->heard_at = w->heard_directly_at = w->their_number_at = w->beat_at = now;
+	w->heard_at = w->heard_directly_at = w->their_number_at = w->turn_at = w->beat_at = now;
 	w->timeout = -1;
 	w->unsure = true; /* it may not know us as a neighbour yet */
+	if (!d->count)
+		d->rounds_from = now;
 	d->watches[d->count++] = w;
 	return 0;
 }
@@ -247,7 +259,7 @@ static void clear(struct pmm_detector *d, struct watch *w)
 	w->confirming_until = 0;
 	w->probing = false;
 	w->helper = w->helper_end = 0;
-	d->false_alarms++;
+	d->false_alarms += !w->precaution;
 }
 
 static void answer(struct pmm_detector *d, const struct watch *w, const struct pmm_endpoint *to, uint64_t number)
@@ -261,9 +273,19 @@ static void answer(struct pmm_detector *d, const struct watch *w, const struct p
 	memcpy(output->node, w->node, PMM_NODE_SIZE);
 }
 
+static void note_alive(struct watch *w, double now)
+{
+	w->heard_at = now;
+	if (takes_turns(w)) /* whole rounds only, so that the deadlines of its neighbours stay apart */
+		w->turn_at += w->round * floor((now - w->turn_at) / w->round);
+	else
+		w->turn_at = now;
+}
+
 static void heard(struct pmm_detector *d, struct watch *w, double now)
 {
-	w->heard_at = w->heard_directly_at = now;
+	w->heard_directly_at = now;
+	note_alive(w, now);
 	w->silent = false;
 	clear(d, w);
 	while (w->asker_count) {
@@ -300,7 +322,7 @@ static void measure(struct pmm_detector *d, struct watch *w, uint16_t number, ui
 }
 
 void pmm_detector_heartbeat(struct pmm_detector *d, const uint8_t *node, uint16_t number, uint16_t echo, uint16_t held,
-			    double now)
+			    uint16_t round_ms, double now)
 {
 	struct watch *w = find(d, node);
 
@@ -309,7 +331,8 @@ void pmm_detector_heartbeat(struct pmm_detector *d, const uint8_t *node, uint16_
 	heard(d, w, now);
 	w->unsure = false;
 	w->their_number = number;
-	w->their_number_at = now;
+	w->their_number_at = w->turn_at = now;
+	w->round = d->options.turn > 0 ? round_ms / 1000.0 : 0;
 	measure(d, w, echo, held, now);
 }
 
@@ -325,7 +348,7 @@ void pmm_detector_heard_indirectly(struct pmm_detector *d, const uint8_t *node, 
 	struct watch *w = find(d, node);
 
 	if (w && is_confirming(w) && w->probe == number) {
-		w->heard_at = now;
+		note_alive(w, now);
 		w->silent = false;
 		clear(d, w);
 	}
@@ -343,6 +366,8 @@ static void begin_confirmation(struct pmm_detector *d, struct watch *w, bool is_
 	w->confirming_until = now + timeout(d, w, now);
 	w->reprobe = w->probing = w->unsure = true;
 	w->extended = false;
+	w->overdue = is_shared;
+	w->precaution = false;
 	w->helper = 0;
 	w->helper_end = is_shared ? helpers_of(d, w) : 0;
 }
@@ -387,6 +412,7 @@ void pmm_detector_forgive(struct pmm_detector *d, double seconds, double now)
 		struct watch *w = d->watches[i];
 
 		w->heard_at = fmin(now, w->heard_at + seconds);
+		w->turn_at = fmin(now, w->turn_at + seconds);
 		w->heard_directly_at = fmin(now, w->heard_directly_at + seconds);
 		if (w->silent) { /* reported but not yet acted on: start over */
 			w->silent = false;
@@ -418,9 +444,23 @@ double pmm_detector_next(struct pmm_detector *d, double now)
 	return next;
 }
 
+static double next_turn(const struct pmm_detector *d, const struct watch *w, double seconds, double sent_at)
+{
+	/* A heartbeat that the jitter made early has used its turn. */
+	double first, after = sent_at + d->options.interval * d->options.jitter / 2 + 1e-4;
+	uint32_t place = 0;
+
+	while (d->watches[place] != w)
+		place++;
+	first = d->rounds_from + seconds * place / d->count;
+	return first + seconds * ceil((after - first) / seconds);
+}
+
 static void beat(struct pmm_detector *d, struct watch *w, double now, struct pmm_output *out)
 {
 	double interval = d->options.interval, held = (now - w->their_number_at) / HELD_UNIT;
+	double jitter = interval * d->options.jitter * (2 * draw(d) - 1);
+	double seconds = w->round > 0 ? fmax(interval, fmin(d->options.turn * d->count, d->options.round_max)) : interval;
 
 	w->number = w->number % NUMBERS + 1;
 	w->sent[w->sent_next] = (struct sent){ w->number, now };
@@ -430,8 +470,27 @@ static void beat(struct pmm_detector *d, struct watch *w, double now, struct pmm
 	out->number = w->number;
 	out->echo = w->their_number;
 	out->held = held >= HELD_MAX ? HELD_MAX : held > 0 ? (uint16_t)held : 0;
-	/* Planned from when this one was due, or the period would drift. */
-	w->beat_at = fmax(w->beat_at, now - interval) + interval * (1 + d->options.jitter * (2 * draw(d) - 1));
+	if (d->options.turn > 0 && (w->round > 0 || w->unsure))
+		out->round_ms = (uint16_t)lround(seconds * 1000);
+	if (seconds > interval)
+		w->beat_at = next_turn(d, w, seconds, fmax(w->beat_at, now)) + jitter / 2;
+	else /* planned from when this one was due, or the period would drift */
+		w->beat_at = fmax(w->beat_at, now - interval) + interval + jitter;
+}
+
+/* Find out now, and not in the course of a round, whether the network has split or this node is cut off. */
+static void suspect_the_others(struct pmm_detector *d, double now)
+{
+	uint32_t i;
+
+	for (i = 0; i < d->count; i++) {
+		struct watch *w = d->watches[i];
+
+		if (takes_turns(w) && !is_confirming(w) && !w->silent) {
+			pmm_detector_suspect(d, w->node, now);
+			w->precaution = true;
+		}
+	}
 }
 
 /* Whether more than half of the neighbours, and at least three, are overdue at once, which suggests a local fault. */
@@ -448,7 +507,7 @@ static bool doubts_itself(const struct pmm_detector *d)
 static bool on_deadline(struct pmm_detector *d, struct watch *w, double now, struct pmm_output *out)
 {
 	if (!is_confirming(w)) {
-		if (now - w->heard_directly_at > fmax(d->options.direct_failure, 2 * w->interval)) {
+		if (now - w->heard_directly_at > fmax(d->options.direct_failure, 2 * fmax(w->interval, w->round))) {
 			w->silent = true;
 			*out = (struct pmm_output){ .kind = PMM_SILENT, .number = 1 };
 			return true;
@@ -459,12 +518,15 @@ static bool on_deadline(struct pmm_detector *d, struct watch *w, double now, str
 	if (w->reprobe) {
 		w->reprobe = false;
 		w->probing = true;
+		if (w->overdue)
+			suspect_the_others(d, now);
 		if (!w->helper_end) /* a second-hand suspicion has asked no helpers yet */
 			w->helper_end = helpers_of(d, w) < LATE_HELPERS ? helpers_of(d, w) : LATE_HELPERS;
 		return false;
 	}
 	if (!w->extended && doubts_itself(d)) {
-		trouble(d, now);
+		if (!w->precaution) /* those are all one incident, which the first neighbour has counted */
+			trouble(d, now);
 		w->extended = w->probing = true;
 		w->confirming_until = now + 2 * timeout(d, w, now);
 		return false;
@@ -489,10 +551,6 @@ static bool poll_watch(struct pmm_detector *d, struct watch *w, double now, stru
 		out->to = w->helpers[w->helper++];
 		return true;
 	}
-	if (w->beat_at <= now + d->options.slack) {
-		beat(d, w, now, out);
-		return true;
-	}
 	return deadline(d, w, now) <= now && (on_deadline(d, w, now, out) || poll_watch(d, w, now, out));
 }
 
@@ -503,6 +561,16 @@ int pmm_detector_poll(struct pmm_detector *d, double now, struct pmm_output *out
 	if (d->answer_count) {
 		*out = d->answers[--d->answer_count];
 		return 1;
+	}
+	for (i = 0; i < d->count; i++) { /* heartbeats first: a deadline can change what the others' heartbeats say */
+		struct watch *w = d->watches[i];
+
+		if (w->beat_at <= now + d->options.slack) {
+			*out = (struct pmm_output){ .to = w->at };
+			memcpy(out->node, w->node, PMM_NODE_SIZE);
+			beat(d, w, now, out);
+			return 1;
+		}
 	}
 	for (i = 0; i < d->count; i++) {
 		if (poll_watch(d, d->watches[i], now, out)) {

@@ -84,7 +84,7 @@ void pmm_message_read(const uint8_t *payload, size_t size, struct pmm_message *m
 {
 	struct reader r = { payload + 1, payload + size, false };
 	uint8_t kind, fields;
-	uint64_t numbers[4] = { 0 };
+	uint64_t numbers[5] = { 0 };
 	int i;
 
 	memset(message, 0, sizeof(*message));
@@ -98,8 +98,8 @@ void pmm_message_read(const uint8_t *payload, size_t size, struct pmm_message *m
 	kind = r.at[1];
 	r.at += 2;
 	message->is_packet = kind >= MULTICAST && kind <= UNICAST;
-	if (kind == PMM_HEARTBEAT && fields == 0x95) {
-		for (i = 0; i < 4; i++)
+	if (kind == PMM_HEARTBEAT && (fields == 0x95 || fields == 0x96)) {
+		for (i = 0; i < (fields & 15) - 1; i++)
 			numbers[i] = take_integer(&r);
 		if (numbers[0] > UINT16_MAX || numbers[1] > UINT16_MAX || numbers[2] > UINT16_MAX || numbers[3] > UINT32_MAX)
 			return;
@@ -118,6 +118,7 @@ void pmm_message_read(const uint8_t *payload, size_t size, struct pmm_message *m
 	message->echo = (uint16_t)numbers[1];
 	message->held = (uint16_t)numbers[2];
 	message->hash = (uint32_t)numbers[3];
+	message->round_ms = numbers[4] <= UINT16_MAX ? (uint16_t)numbers[4] : 0;
 }
 
 bool pmm_elements_begin(struct pmm_elements *e, const uint8_t *message, size_t size)
@@ -189,6 +190,10 @@ size_t pmm_message_write(const struct pmm_output *output, uint32_t hash, uint8_t
 		at = put_integer(at, output->echo);
 		at = put_integer(at, output->held);
 		at = put_integer(at, hash);
+		if (output->round_ms) {
+			out[0] = 0x96;
+			at = put_integer(at, output->round_ms);
+		}
 	} else if (output->kind == PMM_INDIRECT_PROBE || output->kind == PMM_INDIRECT_REPLY) {
 		*at++ = 0xc4;
 		*at++ = PMM_NODE_SIZE;

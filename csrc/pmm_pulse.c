@@ -303,7 +303,8 @@ static void on_heartbeat(struct pmm_pulse *p, struct link *link, const struct pm
 {
 	bool was_reported = link->differs_reported;
 
-	pmm_detector_heartbeat(p->detector, link->node, (uint16_t)message->number, message->echo, message->held, now);
+	pmm_detector_heartbeat(p->detector, link->node, (uint16_t)message->number, message->echo, message->held,
+			       message->round_ms, now);
 	/* Tables differ briefly with every change, while gossip is under way. Only a lasting difference, and its end, is
 	 * worth waking the loop. */
 	link->repair_at = message->hash == p->table ? INFINITY : fmin(link->repair_at, now + p->repair_after);
@@ -324,7 +325,7 @@ static bool answer(struct pmm_pulse *p, const struct link *link, const struct pm
 	case PMM_PROBE:
 		reply.kind = PMM_PROBE_REPLY;
 		break;
-	case PMM_PROBE_REPLY: /* already counted as heard; a non-neighbour's answers a probe that the loop relayed */
+	case PMM_PROBE_REPLY: /* already counted as heard; a non-neighbour's answers a probe that the loop sent */
 		return link != NULL && message->number < 1u << 31;
 	case PMM_INDIRECT_PROBE:
 		if (!memcmp(message->target, p->self, PMM_NODE_SIZE)) {
@@ -744,12 +745,12 @@ int pmm_pulse_doubts(struct pmm_pulse *p, const uint8_t *node)
 	return result;
 }
 
-void pmm_pulse_heartbeat(struct pmm_pulse *p, const uint8_t *node)
+void pmm_pulse_heartbeat(struct pmm_pulse *p, const uint8_t *node, uint16_t round_ms)
 {
 	pthread_mutex_lock(&p->lock);
 	/* Its queueing delay is unknown, so it is neither measured nor echoed: the sender would count our loop's delay as
 	 * round-trip time, and take that much longer to detect our failure. */
-	pmm_detector_heartbeat(p->detector, node, 0, 0, 0, clock_now());
+	pmm_detector_heartbeat(p->detector, node, 0, 0, 0, round_ms, clock_now());
 	pthread_mutex_unlock(&p->lock);
 }
 

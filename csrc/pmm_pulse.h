@@ -65,6 +65,7 @@ struct pmm_detector;
 
 struct pmm_options { /* the detector's, except gossip_*, repair_after and payload_max */
 	double interval, jitter;
+	double turn, round_max; /* turn_seconds and round_seconds of config.py */
 	double timeout_min, timeout_max, timeout_stretched_max;
 	double direct_failure;
 	double stall; /* waking later than this counts as a local stall */
@@ -80,7 +81,7 @@ struct pmm_endpoint {
 };
 
 enum pmm_kind {
-	PMM_HEARTBEAT = 1,      /* number, echo, held */
+	PMM_HEARTBEAT = 1,      /* number, echo, held, round_ms */
 	PMM_PROBE = 2,          /* number */
 	PMM_INDIRECT_PROBE = 4, /* number; node: the target */
 	PMM_INDIRECT_REPLY = 5, /* likewise */
@@ -96,7 +97,7 @@ struct pmm_output {
 	uint8_t node[16];
 	struct pmm_endpoint to;
 	uint64_t number;
-	uint16_t echo, held;
+	uint16_t echo, held, round_ms;
 };
 
 struct pmm_watched {
@@ -115,7 +116,7 @@ void pmm_detector_unwatch(struct pmm_detector *d, const uint8_t *node);
 void pmm_detector_helpers(struct pmm_detector *d, const uint8_t *node, const struct pmm_endpoint *helpers, uint32_t count);
 void pmm_detector_heard(struct pmm_detector *d, const uint8_t *node, double now);
 void pmm_detector_heartbeat(struct pmm_detector *d, const uint8_t *node, uint16_t number, uint16_t echo, uint16_t held,
-			    double now);
+			    uint16_t round_ms, double now);
 void pmm_detector_heard_indirectly(struct pmm_detector *d, const uint8_t *node, uint64_t number, double now);
 void pmm_detector_asked(struct pmm_detector *d, const uint8_t *node, uint64_t number, const struct pmm_endpoint *by,
 			double now);
@@ -206,7 +207,7 @@ void pmm_pulse_helpers(struct pmm_pulse *p, const uint8_t *node, const struct pm
 void pmm_pulse_suspect(struct pmm_pulse *p, const uint8_t *node);
 /* -ENOENT: no neighbour; else bit 0: it may not know us by our boot; bit 1: it may be dead. */
 int pmm_pulse_doubts(struct pmm_pulse *p, const uint8_t *node);
-void pmm_pulse_heartbeat(struct pmm_pulse *p, const uint8_t *node); /* one that came among other messages */
+void pmm_pulse_heartbeat(struct pmm_pulse *p, const uint8_t *node, uint16_t round_ms); /* one that came among other messages */
 uint32_t pmm_pulse_watched(struct pmm_pulse *p, struct pmm_watched *out, uint32_t room);
 
 /* Locked wrappers of pmm_gossip_*. -EMSGSIZE: the record does not fit a datagram. */

@@ -71,7 +71,7 @@ struct pmm_message {
 	bool is_packet; /* it begins with a program's own traffic: a unicast, a multicast, or the repair of one */
 	uint8_t kind;   /* the type of the only message; 0 for others, or several */
 	uint64_t number;
-	uint16_t echo, held;
+	uint16_t echo, held, round_ms;
 	uint32_t hash;
 	const uint8_t *target;
 };

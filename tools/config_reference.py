@@ -176,7 +176,10 @@ _BRIEF: Final[Mapping[str, str]] = {
     ),
     "membership.neighbor_retry_seconds": "The first pause between searches for a neighbour. It doubles each time.",
     "membership.neighbor_retry_max_seconds": "The longest pause between searches for a neighbour.",
-    "membership.heartbeat_interval_seconds": "The mean time between heartbeats to a neighbour.",
+    "membership.heartbeat_interval_seconds": (
+        "The mean time between heartbeats to a neighbour. If neither you nor the profile sets it, the neighbours take turns, "
+        "and each gets one every 0.2 to 0.7 s."
+    ),
     "membership.heartbeat_jitter": "The share of that interval by which a heartbeat may be early or late.",
     "membership.timeout_min_seconds": "The shortest timeout for an answer, however fast the network is.",
     "membership.timeout_max_seconds": "The longest timeout for an answer, unless the node's own stalls extend it.",

@@ -18,7 +18,7 @@ from pyminuteman.config.document import managed_of
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.config import MembershipConfig, turn_seconds
 from pyminuteman.plain.fields import Invalid, place_text
 
 _RELOADED: Final = frozenset({"source", "policy", "ipvs", "health", "log"})
@@ -134,6 +134,8 @@ def _settings(config: Configuration) -> Iterator[tuple[str, Any]]:
     yield from ((f"source.{source.name}", source) for source in config.sources)
     yield "policy.rule", config.policy.rules
     defaults = MembershipConfig.profile(config.node.profile)
+    if turn_seconds(config.membership) != turn_seconds(defaults):  # setting it has an effect, even at the profile's value
+        yield "membership.heartbeat_interval_seconds", config.membership.heartbeat_interval_seconds
     for section, keys in KEYS.items():
         if section in {"source", "source.health", "policy.rule"}:
             continue

@@ -14,6 +14,12 @@ from typing import Final, Self
 from pyminuteman.errors import ConfigurationError
 
 _PROFILES: Final = ("lan", "wan", "local")
+_TURN_SECONDS: Final = 0.1
+_TURNS_MAX: Final = 7
+"""With more links the turns get shorter, so that no link waits longer than in a view of the default size."""
+_UNSET_INTERVAL: Final = float("0.2")
+"""Told from a chosen 0.2 by its identity, which :func:`dataclasses.replace` keeps. It is neither None nor of a subclass,
+because programs compute with the field and serialise it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,7 +33,7 @@ class MembershipConfig:
     # -- views (HyParView) ---------------------------------------------------------------------------------------------
     active_view_size: int = 7
     """Links a node keeps (1 to 32). The paper: log10(n) + 1, so 5 for 10,000 nodes; 7, as Lashup has it, survives more deaths
-    at once and costs two heartbeats more a period. Each link costs one datagram a heartbeat interval."""
+    at once."""
     passive_view_size: int = 42
     """Spare contacts a node remembers (active_view_size to 1,000). The paper: six times the active view."""
     active_random_walk_length: int = 8
@@ -57,9 +63,10 @@ class MembershipConfig:
     """Longest such pause. A view short of a link or two is harmless, so the search for them may be slow."""
 
     # -- failure detector ----------------------------------------------------------------------------------------------
-    heartbeat_interval_seconds: float = 0.2
-    """Mean time between heartbeats to one neighbour (0.01 to 60). With seven links 0.2 s is 35 datagrams a second, 3.5 kB/s on
-    the wire. Detection takes about a quarter of it, since seven neighbours listen, plus two to three timeouts."""
+    heartbeat_interval_seconds: float = _UNSET_INTERVAL
+    """Mean time between heartbeats to one neighbour (0.01 to 60). If you set it, even to 0.2, it holds for every link: with
+    seven links 0.2 s is 35 datagrams a second. If neither you nor the profile sets it, the neighbours take turns: a node sends
+    ten heartbeats a second in all, and each neighbour gets one every 0.2 to 0.7 s."""
     heartbeat_jitter: float = 0.1
     """Share of the interval by which each heartbeat is early or late (0 to 0.5): continuous, so nodes started together drift
     apart."""
@@ -190,6 +197,16 @@ class MembershipConfig:
             raise ConfigurationError(None, "profile", f"{name!r} is none of {', '.join(_PROFILES)}")
         config: Self = getattr(cls, name)()
         return config
+
+
+def turn_seconds(config: MembershipConfig) -> float:
+    """The time from one neighbour's heartbeat to the next one's; 0 if the interval was set, so that they take no turns."""
+    return _TURN_SECONDS if config.heartbeat_interval_seconds is _UNSET_INTERVAL else 0.0
+
+
+def round_seconds(config: MembershipConfig, links: int = _TURNS_MAX) -> float:
+    """The time in which each of so many neighbours gets one heartbeat."""
+    return max(config.heartbeat_interval_seconds, turn_seconds(config) * min(links, _TURNS_MAX))
 
 
 RANGES: Final = (

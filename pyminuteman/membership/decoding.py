@@ -101,7 +101,10 @@ def _packet_ids(value: object) -> tuple[PacketId, ...]:
 
 def _heartbeat(fields: Fields) -> Heartbeat:
     number, echo, held, table_hash = fields[1:5]
-    # Inlined for speed: every node reads fifty of these a second.
+    round_ms = fields[5] if fields[5:] else 0
+    if type(round_ms) is not int or not 0 <= round_ms <= U16:
+        round_ms = 0  # ignored, as by the releases that do not know the field
+    # Inlined for speed: this is the most frequent message.
     if (
         type(number) is type(echo) is type(held) is type(table_hash) is int
         and 0 <= number <= U16
@@ -109,7 +112,7 @@ def _heartbeat(fields: Fields) -> Heartbeat:
         and 0 <= held <= U16
         and 0 <= table_hash <= U32
     ):
-        return Heartbeat(number, echo, held, table_hash)
+        return Heartbeat(number, echo, held, table_hash, round_ms)
     raise ValueError("a heartbeat has three numbers of 16 bits and one of 32")
 
 

@@ -42,6 +42,14 @@ from pyminuteman.membership.records import VERSION_LAYOUT, bucket_of
 _HEADER_MAX_BYTES: Final = 5
 
 
+def _heartbeat(message: Heartbeat) -> bytes:
+    fields = [1, message.number, message.echo, message.held_100us, message.table_hash]
+    if message.round_ms:
+        fields.append(message.round_ms)
+    packed: bytes = packb(fields)
+    return packed
+
+
 def _array(count: int) -> bytes:
     if count < 16:  # noqa: PLR2004 - MessagePack's fixarray
         return bytes((0x90 | count,))
@@ -73,7 +81,7 @@ def encode_identity(peer: Peer) -> bytes:
 
 
 WRITERS: Final[dict[type[Any], Callable[[Any], bytes]]] = {
-    Heartbeat: lambda m: packb((1, m.number, m.echo, m.held_100us, m.table_hash)),
+    Heartbeat: _heartbeat,
     Probe: lambda m: packb((2, m.number)),
     ProbeReply: lambda m: packb((3, m.number)),
     IndirectProbe: lambda m: packb((4, m.number, m.target)),

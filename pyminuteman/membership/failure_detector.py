@@ -4,9 +4,12 @@ Pure. One :class:`Watch` per link. Rules:
 
 - Each end sends heartbeats at its own interval and echoes the last one received, which measures the round trip without extra
   datagrams: BFD's asynchronous mode (RFC 5880) with the echo folded in.
+- Unless the interval was set, the neighbours **take turns**: their heartbeats are spread evenly over a longer *round*, so one
+  of them always expects the next soon. Each heartbeat states the round. A neighbour that states none keeps the plain interval.
 - A neighbour is **overdue** after its interval, jitter included, plus one timeout (:func:`answer_timeout`).
 - An overdue neighbour is **confirmed**: probed directly, twice, and indirectly through helpers. Any reply clears it. It has
   failed only if all paths stay silent for a further timeout.
+- If the first probes bring no reply, the neighbours that take turns are confirmed too, since they may have gone with it.
 - If for a long time only helpers hear it, the path is at fault: the link is dropped without an accusation.
 - Another node's accusation starts the confirmation immediately (the cascade), so a dead node loses all its links within one
   timeout of the first.
@@ -21,12 +24,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from math import sqrt
+from math import ceil, floor, sqrt
 from random import Random
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.config import MembershipConfig, round_seconds, turn_seconds
 from pyminuteman.membership.detector import DetectorState
 from pyminuteman.membership.effects import Send
 from pyminuteman.membership.messages import DisconnectReason, Heartbeat, IndirectProbe, IndirectReply, Peer, Probe
@@ -116,21 +119,28 @@ class Watch:
         "heard_at",
         "heard_directly_at",
         "interval",
+        "is_precaution",
         "is_shared",
         "number",
         "peer",
         "probe",
         "reprobe",
+        "round",
         "round_trips",
         "serial",
         "their_number",
         "their_number_at",
+        "turn_at",
         "unsure",
     )
 
     def __init__(self, peer: Peer, interval: float, serial: int, now: float, config: MembershipConfig) -> None:
         self.peer = peer
         self.interval = interval
+        self.round = 0.0
+        """The round that its last heartbeat stated; 0 if either end takes no turns."""
+        self.turn_at = now
+        """When its last heartbeat came, or should have come."""
         self.serial = serial
         self.heard_at = now
         """When last heard of, directly or by a helper."""
@@ -146,6 +156,8 @@ class Watch:
         self.extended = False
         self.is_shared = False
         """Whether helpers were asked in this confirmation."""
+        self.is_precaution = False
+        """Whether this confirmation began only because another neighbour is silent."""
         self.cleared = 0
         self.probe = 0
         self.unsure = True
@@ -154,11 +166,24 @@ class Watch:
         """Replies to indirect probes, sent when the peer is next heard."""
         self._sent: deque[tuple[int, float]] = deque(maxlen=_SENT_REMEMBERED)
 
-    def next_heartbeat(self, now: float, table_hash: int) -> Heartbeat:
+    @property
+    def takes_turns(self) -> bool:
+        return self.round > self.interval
+
+    def note_alive(self, now: float) -> None:
+        """Excuse the heartbeats that it has missed so far."""
+        self.heard_at = now
+        if self.takes_turns:
+            # Whole rounds only. Otherwise one multicast would give all its neighbours the same distant deadline.
+            self.turn_at += self.round * floor((now - self.turn_at) / self.round)
+        else:
+            self.turn_at = now
+
+    def next_heartbeat(self, now: float, table_hash: int, round_ms: int = 0) -> Heartbeat:
         self.number = self.number % (_NUMBERS - 1) + 1
         self._sent.append((self.number, now))
         held = min(_HELD_MAX, int((now - self.their_number_at) / _HELD_UNIT_SECONDS))
-        return Heartbeat(self.number, self.their_number, max(0, held), table_hash)
+        return Heartbeat(self.number, self.their_number, max(0, held), table_hash, round_ms)
 
     def forget_sent(self) -> None:
         """Discard pending round trips, which would measure a local stall instead of the path."""
@@ -183,6 +208,8 @@ class FailureDetector:
         self._helpers = helpers
         self._serial = 0
         self._probe = 0
+        self._can_take_turns = turn_seconds(config) > 0
+        self._rounds_from = 0.0
         self.watches: dict[NodeId, Watch] = {}
         self.health = LocalHealth(config.local_health_max)
         self.confirmations = 0
@@ -191,6 +218,8 @@ class FailureDetector:
     # -- links ---------------------------------------------------------------------------------------------------------
 
     def watch(self, peer: Peer, boot: bytes, interval: float, now: float) -> list[Step]:  # noqa: ARG002 - as Detector has it
+        if not self.watches:
+            self._rounds_from = now
         self._serial += 1
         watch = Watch(peer, interval, self._serial, now, self._config)
         self.watches[peer.id] = watch
@@ -211,7 +240,8 @@ class FailureDetector:
     def heard(self, peer: Peer, now: float) -> list[Step]:
         watch = self.watches[peer.id]
         watch.peer = peer
-        watch.heard_at = watch.heard_directly_at = now
+        watch.heard_directly_at = now
+        watch.note_alive(now)
         if watch.confirming_until:
             self._clear(watch)
         answers: list[Step] = [*watch.askers]
@@ -223,14 +253,18 @@ class FailureDetector:
         answers = self.heard(watch.peer, now)
         watch.unsure = False
         watch.their_number = message.number
-        watch.their_number_at = now
+        watch.their_number_at = watch.turn_at = now
         watch.echo(message.echo, message.held_100us, now)
+        before = watch.round
+        watch.round = message.round_ms / 1000 if self._can_take_turns else 0.0
+        if watch.round < before:  # a timer moves to a later deadline by itself, but not to an earlier one
+            answers.append(SetTimer(DeadlineDue(node, watch.serial), self._overdue_at(watch, now)))
         return answers
 
     def heard_indirectly(self, node: NodeId, number: int, now: float) -> None:
         watch = self.watches.get(node)
         if watch is not None and watch.confirming_until and watch.probe == number:
-            watch.heard_at = now
+            watch.note_alive(now)
             self._clear(watch)
 
     def asked(self, question: IndirectProbe, asker: Peer, now: float) -> list[Step]:
@@ -245,7 +279,8 @@ class FailureDetector:
     def _clear(self, watch: Watch) -> None:
         watch.confirming_until = 0.0
         watch.cleared += 1
-        self.false_alarms += 1
+        if not watch.is_precaution:
+            self.false_alarms += 1
 
     def is_doubtful(self, node: NodeId) -> bool:
         """Whether the neighbour is overdue, and the first probe of its confirmation went unanswered."""
@@ -280,11 +315,19 @@ class FailureDetector:
         if watch is None or watch.serial != timer.serial:
             return []
         interval = self._config.heartbeat_interval_seconds
-        jitter = self._config.heartbeat_jitter
-        # Relative to ``due``, so that the period does not drift.
-        planned = max(due, now - interval) + interval * (1 + jitter * (2 * self._rng.random() - 1))
+        jitter = interval * self._config.heartbeat_jitter * (2 * self._rng.random() - 1)
+        seconds = round_seconds(self._config, len(self.watches)) if watch.round else interval
+        if seconds > interval:
+            # Half of the jitter, because the heartbeats at both ends of a pause have it.
+            planned = self._next_turn(timer.node, seconds, max(due, now)) + jitter / 2
+        else:
+            # Relative to ``due``, so that the period does not drift.
+            planned = max(due, now - interval) + interval + jitter
+        # An earlier release reads the longer heartbeat only in its event loop, so it gets none once it has sent its own.
+        states_round = self._can_take_turns and (watch.round > 0 or watch.unsure)
+        heartbeat = watch.next_heartbeat(now, table_hash, round(seconds * 1000) if states_round else 0)
         return [
-            Send(watch.peer.endpoint, (watch.next_heartbeat(now, table_hash),), identify=watch.unsure),
+            Send(watch.peer.endpoint, (heartbeat,), identify=watch.unsure),
             SetTimer(timer, planned),
         ]
 
@@ -305,7 +348,7 @@ class FailureDetector:
         overdue_at = self._overdue_at(watch, now)
         if now < overdue_at:
             return [SetTimer(timer, overdue_at)]
-        if now - watch.heard_directly_at > max(self._config.direct_failure_seconds, 2 * watch.interval):
+        if now - watch.heard_directly_at > max(self._config.direct_failure_seconds, 2 * watch.interval, 2 * watch.round):
             return [LinkSilent(timer.node, DisconnectReason.PATH)]
         return self._begin(watch, timer, now, is_shared=True)
 
@@ -319,6 +362,7 @@ class FailureDetector:
         self.health.trouble(now)
         for watch in self.watches.values():
             watch.heard_at = min(now, watch.heard_at + seconds)
+            watch.turn_at = min(now, watch.turn_at + seconds)
             watch.heard_directly_at = min(now, watch.heard_directly_at + seconds)
             if watch.confirming_until:
                 watch.confirming_until += seconds
@@ -331,7 +375,23 @@ class FailureDetector:
         return min(self._config.timeout_stretched_max_seconds, watch.round_trips.timeout * (1 + self.health.score(now)))
 
     def _overdue_at(self, watch: Watch, now: float) -> float:
-        return watch.heard_at + watch.interval * (1 + self._config.heartbeat_jitter) + self.timeout(watch, now)
+        jitter = watch.interval * self._config.heartbeat_jitter
+        return watch.turn_at + max(watch.interval, watch.round) + jitter + self.timeout(watch, now)
+
+    def _next_turn(self, node: NodeId, seconds: float, sent_at: float) -> float:
+        first = self._rounds_from + seconds * list(self.watches).index(node) / len(self.watches)
+        # A heartbeat that the jitter made early has used its turn.
+        after = sent_at + self._config.heartbeat_interval_seconds * self._config.heartbeat_jitter / 2 + 1e-4
+        return first + seconds * ceil((after - first) / seconds)
+
+    def _suspect_the_others(self, now: float) -> list[Step]:
+        """Find out now, and not in the course of a round, whether the network has split or this node is cut off."""
+        steps: list[Step] = []
+        for node, watch in self.watches.items():
+            if watch.takes_turns and not watch.confirming_until:
+                steps += self.suspect(node, now)
+                watch.is_precaution = True
+        return steps
 
     def _confirmation_step_at(self, watch: Watch) -> float:
         if watch.reprobe:
@@ -348,6 +408,7 @@ class FailureDetector:
         self.confirmations += 1
         watch.probe = self._probe
         watch.is_shared = False
+        watch.is_precaution = False
         watch.confirming_until = now + self.timeout(watch, now)
         watch.reprobe = True
         watch.extended = False
@@ -362,14 +423,18 @@ class FailureDetector:
     def _confirm(self, watch: Watch, timer: DeadlineDue, now: float) -> list[Step]:
         if watch.reprobe:
             watch.reprobe = False
-            # A cascaded confirmation has used no helpers yet, and two lost probes alone must not fail a peer.
-            helpers = () if watch.is_shared else self._ask_helpers(watch, min(_LATE_HELPERS, self._config.indirect_probes))
-            return [Send(watch.peer.endpoint, (Probe(watch.probe),)), *helpers, SetTimer(timer, watch.confirming_until)]
+            if watch.is_shared:
+                more = [] if watch.extended else self._suspect_the_others(now)
+            else:
+                # A cascaded confirmation has used no helpers yet, and two lost probes alone must not fail a peer.
+                more = self._ask_helpers(watch, min(_LATE_HELPERS, self._config.indirect_probes))
+            return [Send(watch.peer.endpoint, (Probe(watch.probe),)), *more, SetTimer(timer, watch.confirming_until)]
         if now < watch.confirming_until:
             return [SetTimer(timer, watch.confirming_until)]
         if not watch.extended and self.doubts_itself:
             # Most neighbours silent at once suggests a local problem: retry once with a longer timeout.
-            self.health.trouble(now)
+            if not watch.is_precaution:  # those are all one incident, which the first neighbour has counted
+                self.health.trouble(now)
             watch.extended = True
             watch.reprobe = True
             watch.confirming_until = now + 2 * self.timeout(watch, now)

@@ -147,12 +147,15 @@ class Heartbeat:
         echo: The last ``number`` received from the other end; 0 when none.
         held_100us: How long ago that was, in units of 100 us; 65,535 when longer, and no round trip is measured then.
         table_hash: 32 bits over every reachable member's newest (epoch, version): equal tables have equal hashes.
+        round_ms: The time within which the next heartbeat follows, from a sender that can take turns. Otherwise 0, which is
+            left out on the wire.
     """
 
     number: int
     echo: int
     held_100us: int
     table_hash: int
+    round_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ from pyminuteman._util.packing import packb
 from pyminuteman._util.ticks import next_tick
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.codec import PROTOCOL_VERSIONS
-from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.config import MembershipConfig, round_seconds, turn_seconds
 from pyminuteman.membership.detector import DetectorState
 from pyminuteman.membership.encoding import encode_identity
 from pyminuteman.membership.errors import KeyringError
@@ -60,6 +60,8 @@ def options_of(config: MembershipConfig, overhead: int = 0) -> Any:
         {
             "interval": config.heartbeat_interval_seconds,
             "jitter": config.heartbeat_jitter,
+            "turn": turn_seconds(config),
+            "round_max": round_seconds(config),
             "timeout_min": config.timeout_min_seconds,
             "timeout_max": config.timeout_max_seconds,
             "timeout_stretched_max": config.timeout_stretched_max_seconds,
@@ -119,7 +121,7 @@ class _Detector:
         return []
 
     def heartbeat(self, node: NodeId, message: Heartbeat, now: float) -> list[Step]:  # noqa: ARG002 - it has waited
-        lib.pmm_pulse_heartbeat(self._pulse, node)
+        lib.pmm_pulse_heartbeat(self._pulse, node, message.round_ms)
         return []
 
     def heard_indirectly(self, node: NodeId, number: int, now: float) -> None:

@@ -24,7 +24,7 @@ from hypothesis import strategies as st
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.cli.root import root
-from pyminuteman.config.changes import changed, takes_restart
+from pyminuteman.config.changes import changed, restart_needed, takes_restart
 from pyminuteman.config.checks import remarks
 from pyminuteman.config.description import describe
 from pyminuteman.config.document import read_config, scalar_keys
@@ -32,7 +32,7 @@ from pyminuteman.config.load import all_remarks, load_config, variable_name
 from pyminuteman.config.settings import KEYS, SECTIONS, Configuration, NodeConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.kv.store import StoreLimits
-from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.config import MembershipConfig, round_seconds
 from pyminuteman.plain.fields import Invalid
 from pyminuteman.vips.allocation import AddressRange
 from pyminuteman.vips.policy import Networks
@@ -295,6 +295,14 @@ def test_membership_constants_default_to_the_profile(file):
     )
     assert config.membership == replace(MembershipConfig.wan(), down_after_seconds=9.0, members_max=77)
     assert describe(config)["membership"]["timeout_max_seconds"] == MembershipConfig.wan().timeout_max_seconds
+
+
+def test_a_heartbeat_interval_that_is_set_holds_even_at_the_default_value(file):
+    unset = load_config(file(KEYED + "[membership]\ndown_after_seconds = 5\n"))
+    chosen = load_config(file(KEYED + "[membership]\ndown_after_seconds = 5\nheartbeat_interval_seconds = 0.2\n"))
+    assert round_seconds(unset.membership) == pytest.approx(0.7)
+    assert round_seconds(chosen.membership) == 0.2
+    assert restart_needed(unset, chosen) == ("membership.heartbeat_interval_seconds",)
 
 
 def test_environment_and_options_suffice_without_a_file():

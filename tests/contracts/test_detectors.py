@@ -65,7 +65,7 @@ class InPython:
         elif name == "heard":
             steps = detector.heard(make_peer(number), now)
         elif name == "heartbeat":
-            steps = detector.heartbeat(node, Heartbeat(*more, 0), now)
+            steps = detector.heartbeat(node, Heartbeat(more[0], more[1], more[2], 0, more[3]), now)
         elif name == "heard_indirectly":
             detector.heard_indirectly(node, more[0], now)
         elif name == "asked":
@@ -122,7 +122,7 @@ class InPython:
 def said(to: Endpoint, message: object, *, identify: bool) -> Iterator[Answer]:
     match message:
         case Heartbeat():
-            yield "heartbeat", to, identify, message.number, message.echo, message.held_100us
+            yield "heartbeat", to, identify, message.number, message.echo, message.held_100us, message.round_ms
         case Probe():
             yield "probe", to, identify, message.number
         case IndirectProbe():
@@ -169,7 +169,7 @@ class InC:
             to = Endpoint.unpack(bytes(ffi.buffer(out.to.packed, out.to.size)))
             message: object
             if out.kind == lib.PMM_HEARTBEAT:
-                message = Heartbeat(out.number, out.echo, out.held, 0)
+                message = Heartbeat(out.number, out.echo, out.held, 0, out.round_ms)
             elif out.kind == lib.PMM_PROBE:
                 message = Probe(out.number)
             else:
@@ -216,9 +216,12 @@ def run(detector: InPython | InC, script: Sequence[Moment]) -> Iterator[tuple[fl
 
 _numbers = st.integers(1, 5)
 _probes = st.integers(1, 6)
+_rounds = st.sampled_from([0, 200, 300, 700, 700])
 _event = st.one_of(
     st.tuples(st.sampled_from(["watch", "heard", "heard", "suspect", "unwatch"]), _numbers),
-    st.tuples(st.just("heartbeat"), _numbers, st.integers(1, 9), st.integers(0, 9), st.sampled_from([0, 3, 70, 65535])),
+    st.tuples(
+        st.just("heartbeat"), _numbers, st.integers(1, 9), st.integers(0, 9), st.sampled_from([0, 3, 70, 65535]), _rounds
+    ),
     st.tuples(st.just("heard_indirectly"), _numbers, _probes),
     st.tuples(st.just("asked"), _numbers, _probes, st.integers(6, 9)),
     st.tuples(st.just("introduce"), st.just(1)),
@@ -232,7 +235,8 @@ _QUIET: list[Moment] = [(0.01, [])] * 60
 @settings(max_examples=300)
 @given(st.lists(_moment, max_size=60))
 @example(_QUIET)
-@example([(0.01, [("heartbeat", number, 1 + at % 9, 0, 0) for number in (1, 2, 3)]) for at in range(80)])
+@example([(0.05, [("heartbeat", 1 + at % 5, 1, 0, 0, 300)]) for at in range(40)])
+@example([(0.01, [("heartbeat", number, 1 + at % 9, 0, 0, 0) for number in (1, 2, 3)]) for at in range(80)])
 @example([(0.05, [("heard_indirectly", 1, probe) for probe in range(1, 200)]) for _ in range(60)])
 @example([(0.3, []), (0.02, [("asked", 1, 7, 8)]), (0.01, [("heard", 1)])])
 def test_python_and_c_detectors_agree(script: list[Moment]) -> None:
@@ -265,3 +269,72 @@ def test_jitter_keeps_to_its_bounds_and_to_the_mean() -> None:
     assert 0.9 * INTERVAL - 0.002 <= min(pauses) < 0.95 * INTERVAL
     assert 1.05 * INTERVAL < max(pauses) <= 1.1 * INTERVAL + 0.002
     assert sum(pauses) / len(pauses) == pytest.approx(INTERVAL, rel=0.02)
+
+
+def beats_of(detector: InPython | InC, links: int, round_ms: int) -> list[tuple[float, Answer]]:
+    """The heartbeats of seven settled seconds, to neighbours whose own state that round."""
+    numbers = range(1, links + 1)
+    tenth: list[Moment] = [(0.0, [("heartbeat", number, 1, 0, 0, round_ms) for number in numbers]), *[(0.005, [])] * 20]
+    script = [(0.0, [("watch", number) for number in numbers]), *tenth * 80]
+    return [(now, answer) for now, answers, _ in run(detector, script) for answer in answers if now > START + 1]
+
+
+@pytest.mark.parametrize("make", [InPython, InC])
+@pytest.mark.parametrize(
+    ("config", "links", "theirs", "seconds", "stated"),
+    [
+        (MembershipConfig(), 1, 200, 0.2, 200),
+        (MembershipConfig(), 2, 200, 0.2, 200),
+        (MembershipConfig(), 4, 700, 0.4, 400),
+        (replace(MembershipConfig(), down_after_seconds=5), 7, 700, 0.7, 700),
+        (MembershipConfig(active_view_size=12), 12, 700, 0.7, 700),
+        pytest.param(MembershipConfig(), 7, 0, 0.2, 0, id="neighbours of an earlier release"),
+        (MembershipConfig(heartbeat_interval_seconds=0.2), 7, 700, 0.2, 0),
+        (MembershipConfig(heartbeat_interval_seconds=0.05), 7, 700, 0.05, 0),
+        (MembershipConfig.wan(), 7, 700, 0.5, 0),
+    ],
+)
+def test_a_link_is_slowed_only_if_both_ends_take_turns(
+    *, make: type[InPython | InC], config: MembershipConfig, links: int, theirs: int, seconds: float, stated: int
+) -> None:
+    beats = beats_of(make(config), links, theirs)
+    assert {answer[-1] for _, answer in beats} == {stated}
+    times = [now for now, answer in beats if answer[1] == make_endpoint(1)]
+    assert len(times) >= 9
+    for before, after in pairwise(times):
+        assert after - before == pytest.approx(seconds, abs=config.heartbeat_interval_seconds / 10 + 0.006)
+
+
+@pytest.mark.parametrize("make", [InPython, InC])
+def test_the_turns_are_spread_evenly_and_have_jitter(make: type[InPython | InC]) -> None:
+    pauses = [after - before for (before, _), (after, _) in pairwise(beats_of(make(MembershipConfig()), 7, 700))]
+    assert 0.074 < min(pauses) < 0.094
+    assert 0.106 < max(pauses) < 0.126
+
+
+def first_probes(detector: InPython | InC, script: list[Moment]) -> dict[Endpoint, float]:
+    found: dict[Endpoint, float] = {}
+    for now, answers, _ in run(detector, [*script, *_QUIET, *_QUIET]):
+        for kind, to, *_ in answers:
+            if kind == "probe":
+                found.setdefault(to, now - START)
+    return found
+
+
+@pytest.mark.parametrize("make", [InPython, InC])
+def test_other_traffic_does_not_put_off_a_turn(make: type[InPython | InC]) -> None:
+    script: list[Moment] = [(0.0, [("watch", 1), ("heartbeat", 1, 1, 1, 0, 700)]), (0.6, [("heard", 1)])]
+    assert first_probes(make(CONFIG), script) == {make_endpoint(1): pytest.approx(0.74, abs=0.011)}
+
+
+@pytest.mark.parametrize("make", [InPython, InC])
+def test_one_silent_neighbour_has_the_others_probed_before_their_turn(make: type[InPython | InC]) -> None:
+    script: list[Moment] = [(0.0, [("watch", 1), ("watch", 2), ("heartbeat", 1, 1, 1, 0, 300), ("heartbeat", 2, 1, 1, 0, 700)])]
+    assert first_probes(make(CONFIG), script)[make_endpoint(2)] == pytest.approx(0.36, abs=0.021)
+
+
+@pytest.mark.parametrize("make", [InPython, InC])
+def test_the_last_survivor_knows_it_sooner_than_a_round_ends(make: type[InPython | InC]) -> None:
+    beats: Moment = (0.0, [("heartbeat", number, 1, 1, 0, 300 if number == 1 else 700) for number in range(1, 6)])
+    *_, (_, _, watched) = run(make(CONFIG), [_BEGIN, beats, *_QUIET])
+    assert not watched

@@ -450,3 +450,9 @@ def test_any_fields_are_read_or_refused(kind: int, fields: list[Any]) -> None:
 def test_a_usual_gossip_fits_a_datagram() -> None:
     news = Records(tuple(record(number).encode() for number in range(5)))
     assert [len(part) for part in pack([HEARTBEAT, news], peer(), limit=LIMIT)] == [1, 0]
+
+
+def test_the_round_is_a_further_field_of_a_heartbeat_and_nonsense_in_it_is_ignored() -> None:
+    assert WRITERS[Heartbeat](Heartbeat(1, 2, 3, 4, 700)) == msgpack.packb([1, 1, 2, 3, 4, 700])
+    for stated, read in [(700, 700), (-1, 0), (65536, 0), ("soon", 0)]:
+        assert unpack(plain([1, 1, 2, 3, 4, stated])).messages == (Heartbeat(1, 2, 3, 4, read),)

@@ -97,6 +97,22 @@ def test_heartbeats_go_at_their_pace_and_echo_what_came(setting: Setting) -> Non
     assert 0 < setting.pulse.detector.state(0).round_trips[0] < time.perf_counter() - began
 
 
+@pytest.mark.parametrize("config", [MembershipConfig(timeout_min_seconds=30.0, timeout_max_seconds=30.0)], ids=["turns"])
+def test_the_round_is_stated_at_first_and_then_to_a_neighbour_that_states_its_own(setting: Setting) -> None:
+    alone, bundled, earlier = (setting.neighbour(number) for number in (1, 2, 3))
+    assert earlier.hear_next(Heartbeat).round_ms == 200
+    alone.say(Heartbeat(9, 0, 0, setting.node.table_hash, 700))
+    setting.pulse.detector.heartbeat(bundled.me.id, Heartbeat(9, 0, 0, 0, 700), 0)
+    until(lambda: alone.hear_next(Heartbeat).round_ms == 300, "a round of three turns")
+    until(lambda: bundled.hear_next(Heartbeat).round_ms == 300, "the same after a heartbeat that the loop has read")
+
+    def is_plain() -> bool:
+        earlier.say(Heartbeat(9, 0, 0, setting.node.table_hash))
+        return earlier.hear_next(Heartbeat).round_ms == 0
+
+    until(is_plain, "a heartbeat without the round")
+
+
 def test_a_new_neighbour_is_greeted_when_the_loop_has_said_yes(setting: Setting) -> None:
     """It would take an earlier heartbeat for a stranger's, and say that there is no link."""
     one = setting.neighbour(watched=False)

@@ -53,3 +53,8 @@ def test_the_cluster_converges_in_every_scenario(pool: Executor, family: str) ->
     again = ",".join(str(outcome.scenario.seed) for outcome in sorted(failed, key=lambda one: one.scenario.seed))
     assert not failed, f"{stories}\n{len(failed)} of {len(seeds)} seeds failed: make simulate SEEDS={again}"
     assert {name for name in ALWAYS_JUDGED | ALSO_JUDGED[family] if not judged[name]} == set()
+
+
+def test_a_node_that_was_dropped_as_failed_while_the_cluster_formed_is_back_at_once() -> None:
+    outcome = run_seed(370)
+    assert outcome.passed, outcome.report()

@@ -22,8 +22,8 @@ def test_a_thousand_nodes_are_one_cluster() -> None:
     assert figures.down.last <= bounds.down(dead=3)
     assert figures.multicast.last <= bounds.news
     assert figures.joined.last <= bounds.joined
-    # At rest each node sends a heartbeat a link and interval, and hardly anything else, whatever the size of the cluster.
-    heartbeats = config.active_view_size / config.heartbeat_interval_seconds
+    # At rest each node sends ten heartbeats a second, and hardly anything else, whatever the size of the cluster.
+    heartbeats = 10
     assert heartbeats * 0.98 <= figures.datagrams_a_second <= heartbeats * 1.05
     assert figures.bytes_a_second < 110 * heartbeats
 

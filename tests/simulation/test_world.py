@@ -292,7 +292,8 @@ def test_observers_get_all_events_and_ground_truth_tracks_reachability() -> None
 
 def test_the_bounds_follow_from_the_constants() -> None:
     lan = Bounds(MembershipConfig.lan(), CLEAN, 40)
-    assert 0.25 < lan.suspected() < 0.6
+    assert 0.75 < lan.suspected() < 1.1  # at worst, the only neighbour left waits 0.7 s for its turn
+    assert 0.25 < Bounds(MembershipConfig(heartbeat_interval_seconds=0.2), CLEAN, 40).suspected() < 0.6
     assert lan.down() > lan.suspected() + 0.7
     assert lan.suspected(dead=5) > lan.suspected(dead=2) == lan.suspected()
     assert lan.suspected(fresh=True) > lan.suspected()

@@ -1,10 +1,10 @@
 """The time bounds that the checkers enforce, computed from the protocol's constants.
 
 Pure. The formulas follow the rules at the top of :mod:`pyminuteman.membership.failure_detector`.
-With ``T`` the heartbeat interval, ``j`` its jitter, ``t`` an answer's timeout, ``d`` the slowest datagram, ``w`` how late a
+With ``B`` the longest pause between heartbeats, ``t`` an answer's timeout, ``d`` the slowest datagram, ``w`` how late a
 timer may fire:
 
-- **suspected**: a victim's last heartbeat arrives at most ``d`` after its death. It is overdue ``T (1 + j) + t``
+- **suspected**: a victim's last heartbeat arrives at most ``d`` after its death. It is overdue ``B + t``
   later, and silent on all paths after another ``t``. Two timers may be late by ``w``. Where at least three neighbours of one
   node die together, it doubts itself first, which costs ``2 t (1 + k)`` for ``k`` dead. The news then takes ``h`` hops of the
   urgent batch and ``d`` each.
@@ -18,7 +18,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.config import MembershipConfig, round_seconds
 from pyminuteman.testing.simulation.faults import Faults
 
 _DOUBTFUL = 3
@@ -75,10 +75,20 @@ class Bounds:
         return 3 * self.config.join_timeout_seconds + self.news + self.repair
 
     @property
+    def beat(self) -> float:
+        """The longest pause between two heartbeats on one link.
+
+        Neighbours that take turns wait for a whole round. Usually another one's turn comes much sooner, but a bound cannot
+        count on that: the others may have died too, or lack the same update.
+        """
+        config = self.config
+        links = min(config.active_view_size, self.nodes - 1)
+        return round_seconds(config, links) + config.heartbeat_interval_seconds * config.heartbeat_jitter
+
+    @property
     def repair(self) -> float:
         """The time for anti-entropy to detect and resend a lost update."""
-        beat = self.config.heartbeat_interval_seconds * (1 + self.config.heartbeat_jitter)
-        return self.config.repair_after_seconds + 2 * beat + 6 * self.faults.slowest_seconds
+        return self.config.repair_after_seconds + 2 * self.beat + 6 * self.faults.slowest_seconds
 
     def suspected(self, *, dead: int = 1, fresh: bool = False, health: int = 0) -> float:
         """The time from a death until all nodes suspect the victim.
@@ -90,7 +100,7 @@ class Bounds:
         """
         config = self.config
         timeout = (self.fresh_timeout if fresh else self.timeout) * (1 + health)
-        heard = self.faults.slowest_seconds + config.heartbeat_interval_seconds * (1 + config.heartbeat_jitter)
+        heard = self.faults.slowest_seconds + self.beat
         doubt = 0.0
         if dead >= _DOUBTFUL:
             doubt = 2 * timeout * (1 + min(dead, config.active_view_size, config.local_health_max))
