@@ -109,7 +109,7 @@ bench-cycle: ## time and memory from a parsed document through new objects to th
 	@tools/install.sh install
 	@$(VENV)/python benchmarks/cycle/run.py $(ARGS)
 
-bench-membership: ## how soon a cluster knows who has died, beside serf; needs root
+bench-membership: ## how soon a cluster knows who has died, beside serf and memberlist; needs root
 	@tools/install.sh bench
 	@$(VENV)/python benchmarks/membership/run.py $(ARGS)
 

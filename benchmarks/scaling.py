@@ -1,12 +1,12 @@
 """How does a cluster behave as it grows? By simulation: the same core and the same codec, on a virtual clock.
 
-    python benchmarks/scaling.py                       # 40, 100 and 1,000 nodes: some minutes
-    python benchmarks/scaling.py --nodes 10000         # by hand: --help says what it takes
-    python benchmarks/scaling.py --nodes 40 100 --cold # from a cold start
+    python benchmarks/scaling.py                           # an eighth of 1,000 nodes die
+    python benchmarks/scaling.py --nodes 10000 --deaths 1
+    python benchmarks/scaling.py --nodes 40 100 --cold     # from a cold start
 
-Prints a Markdown table, and keeps the figures of each size in ``benchmarks/membership/results/scaling.json`` (those of other
-sizes stay), from where the report of ``make bench-membership`` has them. Each size runs in a process of its own, since memory
-is that process's. Method: docs/internals/simulation.md.
+Prints a Markdown table, keeps the figures of each size in ``benchmarks/membership/results/scaling.json`` (those of other sizes
+stay), and writes them to ``size.md`` there and to the manual's limits. Each size runs in a process of its own, since memory is
+that process's. Method: docs/internals/simulation.md.
 """
 
 from __future__ import annotations
@@ -24,10 +24,11 @@ sys.path.insert(0, str(HERE.parent))
 
 from benchmarks.machine import machine  # noqa: E402
 from benchmarks.tables import table  # noqa: E402
+from pyminuteman import __version__  # noqa: E402
 from pyminuteman.testing.simulation.large import measure_large  # noqa: E402
 
 RESULTS = HERE / "membership" / "results" / "scaling.json"
-SIZES = (40, 100, 1000)
+SIZES = (1000,)
 OBJECTS_FROM = 5000
 """From so many nodes on, messages are handed over as they are: bytes would take half of the time. Sizes are then computed."""
 ROWS = (
@@ -45,6 +46,7 @@ ROWS = (
     ("processor time, s", lambda f: f"{f['cpu_seconds']:.0f}"),
     ("invariant violations", lambda f: str(len(f["findings"]))),
     ("measured", lambda f: f["machine"]["date"]),
+    ("version", lambda f: f["version"]),
     ("seed", lambda f: str(f["seed"])),
 )
 
@@ -56,12 +58,13 @@ def spread(figures: dict[str, float], digits: int, scale: float = 1.0) -> str:
 def measured(nodes: int, options: argparse.Namespace) -> dict[str, Any]:
     """In this process."""
     through_codec = nodes < OBJECTS_FROM  # and each node has a table of its own
+    deaths = nodes // 8 if options.deaths is None else options.deaths
     figures = measure_large(
-        nodes, seed=options.seed, deaths=options.deaths, cold=options.cold, through_codec=through_codec,
+        nodes, seed=options.seed, deaths=deaths, cold=options.cold, through_codec=through_codec,
         shared_tables=not through_codec,
     )  # fmt: skip
-    deaths = min(5, nodes // 8) if options.deaths is None else options.deaths
-    return {**asdict(figures), "deaths": deaths, "seed": options.seed, "through_codec": through_codec, "machine": machine()}
+    settings = {"deaths": deaths, "seed": options.seed, "through_codec": through_codec}
+    return {**asdict(figures), **settings, "version": __version__, "machine": machine()}
 
 
 def in_a_process_of_its_own(nodes: int, options: argparse.Namespace) -> dict[str, Any]:
@@ -95,7 +98,7 @@ def main() -> int:
         "--nodes", type=int, nargs="+", default=SIZES, metavar="N", help="sizes; time and memory grow with the square"
     )
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--deaths", type=int, help="how many die together (default 5, but at most an eighth)")
+    parser.add_argument("--deaths", type=int, help="how many die together (default: an eighth)")
     parser.add_argument(
         "--cold", action="store_true", help="nodes start knowing three contacts; 1,000 of them take over half an hour"
     )
@@ -114,6 +117,7 @@ def main() -> int:
         RESULTS.parent.mkdir(parents=True, exist_ok=True)
         RESULTS.write_text(json.dumps(figures, indent=1) + "\n")
     print(markdown(figures))
+    subprocess.run([sys.executable, HERE / "membership" / "size_report.py"], check=True)
     return any(figures[f"{nodes}{' cold' if options.cold else ''}"]["findings"] for nodes in options.nodes)
 
 

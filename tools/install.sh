@@ -51,7 +51,10 @@ dev)
     packages="$packages $containers"
     packages="$packages systemd haproxy keepalived man-db bsdextrautils mandoc zsh fish" # the unit, the examples, manual and completion
     ;;
-bench) packages="$packages $on_a_kernel valgrind libc6-dbg serf etcd-server ipset haproxy keepalived $containers" ;; # ipset for kube-proxy
+bench)
+    packages="$packages $on_a_kernel valgrind libc6-dbg etcd-server ipset haproxy keepalived $containers" # ipset for kube-proxy
+    packages="$packages serf golang-go golang-github-hashicorp-memberlist-dev" # the peers of the membership
+    ;;
 mutants) ;; # only its extra: `make mutants` asks for dev first
 docs) extra=dev ;; # the reference imports every public module, also the plugin for pytest
 qemu) packages="$packages $on_a_kernel qemu-system-x86" extra=dev ;;

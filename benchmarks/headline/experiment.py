@@ -37,7 +37,7 @@ class Experiment:
         changes: How often a task, and how often a VIP, is added at a source before the panic.
         dead_share: How many of the nodes panic.
         scheduler: Of the VIP, in the kernel.
-        realtime: Whether daemons have real-time priority, as they take it by themselves on a host.
+        realtime: Whether daemons have real-time priority, which the systemd unit allows only with a drop-in.
     """
 
     nodes: int = 40

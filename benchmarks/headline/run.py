@@ -87,7 +87,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     )
     parser.add_argument("--seed", type=int, default=time.time_ns() % 100_000, help="who dies, and when clients begin")
     parser.add_argument("--scheduler", choices=("wlc", "rr"), default=SCHEDULER, help="of the VIP (default %(default)s)")
-    parser.add_argument("--realtime", action="store_true", help="give daemons the real-time priority that they take on a host")
+    parser.add_argument("--realtime", action="store_true", help="give daemons real-time priority, as realtime.conf does")
     parser.add_argument(
         "-o", "--output", choices=("table", "json"), default="table", help="what to print (default %(default)s)"
     )

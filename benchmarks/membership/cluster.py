@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import random
 import shutil
 import signal
@@ -18,9 +19,11 @@ from views import Alarm, Pair, Views, alarms
 
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 
-_POLL_SECONDS = 0.02
+_POLL_SECONDS = 0.1  # no figure depends on it, and each look takes processor time from the nodes
 _REST_POLL_SECONDS = 0.5  # so seldom that a cluster at rest is at rest
 _STATE_SECONDS = 2.0
+_CATCH_UP_SECONDS = 3.0  # gossip has died down by then
+_START_SECONDS = 30.0
 
 
 class NodeEndedError(Exception):
@@ -28,10 +31,20 @@ class NodeEndedError(Exception):
 
 
 class Cluster:
-    """The peer's processes in these namespaces, none of them started yet. Use `with`: it kills them."""
+    """The peer's processes in these namespaces, none of them started yet. Use `with`: it kills them.
+
+    With `gradual`, only one process per processor is starting at any time, so that the starts do not starve running nodes.
+    """
 
     def __init__(
-        self, peer: Peer, namespaces: ClusterNamespaces, directory: Path, chance: random.Random, log: TextIO | None = None
+        self,
+        peer: Peer,
+        namespaces: ClusterNamespaces,
+        directory: Path,
+        chance: random.Random,
+        log: TextIO | None = None,
+        *,
+        gradual: bool = False,
     ) -> None:
         self.peer = peer
         self.size = namespaces.size
@@ -39,6 +52,7 @@ class Cluster:
         self.chance = chance
         self.views = Views(self.size, suspicion_ends=peer.suspicion_ends)
         self._directory = directory
+        self._gradual = gradual
         self._collector = Collector(peer, self.views, log)
         self._runs: list[list[Run]] = [[] for _ in range(self.size)]
 
@@ -79,6 +93,8 @@ class Cluster:
 
     def start(self, nodes: Collection[int]) -> None:
         for node in nodes:
+            if self._gradual:
+                self.wait_until(lambda: self._starting() < (os.cpu_count() or 1), _START_SECONDS)
             directory = self._directory / name_of(node)
             directory.mkdir(parents=True, exist_ok=True)
             contact = None if node == CONTACT else str(self.namespaces.address(CONTACT))
@@ -149,7 +165,11 @@ class Cluster:
 
     def wait_for_views(self, seconds: float) -> list[Pair]:
         """Wait until every node has every view right; the pairs that are still wrong at the deadline."""
-        self.wait_until(lambda: not self.views.wrong(self.running()), seconds)
+        deadline = time.perf_counter() + seconds
+        while (left := deadline - time.perf_counter()) > 0:
+            if self.wait_until(lambda: not self.views.wrong(self.running()), min(left, _CATCH_UP_SECONDS)):
+                break
+            self._catch_up()
         return self.views.wrong(self.running())
 
     def rest(self, seconds: float) -> None:
@@ -180,6 +200,17 @@ class Cluster:
     def alarms_since(self, mark: int) -> list[Alarm]:
         """What they wrongly said of each other since then."""
         return alarms(self.views.since(mark), self.runs_at)
+
+    def _starting(self) -> int:
+        return sum(self._runs[node][-1].running_since_ns is None for node in self.running())
+
+    def _catch_up(self) -> None:
+        """Spare the run a wait of a minute or more, after which serf and memberlist would repair missed gossip themselves."""
+        if self._starting():
+            return
+        for observer, subject in dict(self.views.wrong(self.running())).items():
+            with self.namespaces.inside(observer):
+                self.peer.catch_up(self.process(observer), str(self.namespaces.address(subject)))
 
     def _end(self, run: Run, now_ns: int) -> None:
         run.ended_ns = now_ns

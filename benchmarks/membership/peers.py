@@ -9,6 +9,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -16,6 +17,8 @@ from pathlib import Path
 from typing import ClassVar, Protocol
 
 from views import Belief
+
+from pyminuteman import __version__
 
 _PACKAGE = Path(__file__).resolve().parents[2] / "pyminuteman"
 
@@ -74,6 +77,9 @@ class Peer(Protocol):
     def parse(self, line: bytes, read_ns: int) -> Told | Neighbours | None:
         """What a line says, that was read at this time; None if it is about something else."""
 
+    def catch_up(self, process: int, address: str) -> None:
+        """Make a node fetch the news of this address that it has missed. The caller is in that node's namespace."""
+
 
 def name_of(number: int) -> str:
     return f"n{number:02}"
@@ -93,12 +99,12 @@ class Serf:
     down_deadline_seconds = 25.0
     settling_seconds = 2.0
 
-    _EVENT = re.compile(rb"serf: EventMember(Join|Failed|Leave|Update|Reap): n(\d+)\b")
+    _EVENT = re.compile(rb"EventMember(Join|Failed|Leave|Update|Reap): n(\d+)\b")
     _SUSPECT = re.compile(rb"memberlist: Suspect n(\d+) has failed")
     _MEANS: ClassVar = {b"Join": Belief.UP, b"Failed": Belief.DOWN, b"Leave": Belief.LEFT}
 
     def __init__(self) -> None:
-        self.title = f"serf {_debian_version('serf')}, profile lan"
+        self.title = f"serf {_debian_version('serf')}, defaults"
 
     def prepare(self, directory: Path) -> None:  # noqa: ARG002 - it needs no files
         if shutil.which("serf") is None:
@@ -118,6 +124,45 @@ class Serf:
             return Told(read_ns, int(found[1]), Belief.SUSPECT)
         return None
 
+    def catch_up(self, process: int, address: str) -> None:  # noqa: ARG002 - the agent listens on its namespace's loopback
+        with contextlib.suppress(subprocess.TimeoutExpired):  # the view then stays wrong, which is reported
+            subprocess.run(["serf", "join", f"{address}:7946"], capture_output=True, check=False, timeout=2)
+
+
+class Memberlist(Serf):
+    """serf's library with the short timeouts of `memberlist_node.go`, which logs as serf does."""
+
+    name = "memberlist"
+    down_deadline_seconds = 10.0
+    settling_seconds = 1.0
+
+    _LIBRARY = "golang-github-hashicorp-memberlist-dev"
+
+    def __init__(self) -> None:
+        self.title = f"memberlist {_debian_version(self._LIBRARY)}, tuned"
+        self._program = Path()
+
+    def prepare(self, directory: Path) -> None:
+        advice = f"apt-get install golang-go {self._LIBRARY}"
+        if shutil.which("go") is None:
+            raise PeerMissingError(f"no go: {advice}")
+        self._program = directory / "memberlist_node"
+        # Debian installs Go libraries as sources in one GOPATH, which Go reads only while modules are off.
+        environment = os.environ | {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode"}
+        command = ["go", "build", "-o", str(self._program), str(Path(__file__).with_name("memberlist_node.go"))]
+        built = subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=300)
+        if built.returncode != 0:
+            raise PeerMissingError(f"memberlist_node.go does not build ({advice}): {built.stderr.strip()}")
+
+    def command(self, node: Node) -> list[str]:
+        command = [str(self._program), node.name, node.address]
+        if node.contact is not None:
+            command.append(node.contact)
+        return command
+
+    def catch_up(self, process: int, address: str) -> None:  # noqa: ARG002 - it asks a random member
+        os.kill(process, signal.SIGHUP)
+
 
 class Minuteman:
     """This library, by its command `minuteman members run`."""
@@ -130,10 +175,10 @@ class Minuteman:
     settling_seconds = 1.0
 
     PORT = 61420
-    SCRIPT: tuple[str, ...] = ("-m", "pyminuteman.testing.standstill")
+    SCRIPT = ("-m", "pyminuteman.testing.standstill")
 
     def __init__(self) -> None:
-        self.title = "minuteman members run --profile lan --priority realtime"
+        self.title = f"pyminuteman {__version__}, defaults"
         self._program: list[str] = []
         self._key_file = Path()
         self._numbers: dict[str, int] = {}  # by node id: a list of links has no names
@@ -155,7 +200,7 @@ class Minuteman:
         if node.contact is not None:
             command += ["--contact", f"{node.contact}:{self.PORT}"]
         command += ["--key-file", str(self._key_file), "--state-dir", str(node.directory)]
-        return [*command, "--profile", "lan", "--priority", "realtime", "-o", "json"]
+        return [*command, "--profile", "lan", "--priority", "normal", "-o", "json"]
 
     def parse(self, line: bytes, read_ns: int) -> Told | Neighbours | None:  # noqa: ARG002 - its lines have their time
         if not line.startswith(b"{"):
@@ -170,29 +215,20 @@ class Minuteman:
         self._numbers[said["node"]] = number
         return Told(said["time_ns"], number, Belief(said["event"]))
 
-
-class PatientMinuteman(Minuteman):
-    """The same with ``down_after_seconds = 5``, which tolerates a pause as serf does."""
-
-    name = "patient"
-    down_deadline_seconds = 15.0
-
-    SCRIPT = (str(Path(__file__).resolve().with_name("patient_node.py")),)
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.title = "the same with down_after_seconds = 5"
+    def catch_up(self, process: int, address: str) -> None:
+        """Do nothing: our own nodes get no help."""
 
 
 class PeerMissingError(Exception):
     """It is not installed; the text says how to."""
 
 
-PEERS: dict[str, type[Minuteman | Serf]] = {"minuteman": Minuteman, "serf": Serf}
+PEERS: dict[str, type[Minuteman | Serf]] = {"minuteman": Minuteman, "serf": Serf, "memberlist": Memberlist}
 
 
 def _debian_version(package: str) -> str:
+    """The version of a package's source, without what Debian appends."""
     with contextlib.suppress(OSError):
         asked = subprocess.run(["dpkg-query", "-W", "-f=${Version}", package], capture_output=True, text=True, check=False)
-        return asked.stdout or "?"
+        return re.split(r"[-~+]", asked.stdout)[0] or "?"
     return "?"

@@ -1,4 +1,4 @@
-"""What is written down of each repetition: plain JSON, raw enough that every table and picture can be made from it again."""
+"""What is written down of each repetition: plain JSON, raw enough that every table can be made from it again."""
 
 from __future__ import annotations
 

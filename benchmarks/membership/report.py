@@ -17,8 +17,8 @@ sys.path.insert(0, str(ROOT))  # what all benchmarks share is found from there, 
 import figures  # noqa: E402
 from cost import REST_UNITS  # noqa: E402
 from figures import Spread  # noqa: E402
+from peers import PEERS  # noqa: E402
 
-from benchmarks import scaling  # noqa: E402
 from benchmarks.front_page import README, other_work, publish  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
@@ -26,7 +26,9 @@ from benchmarks.tables import number, report, table, write_page  # noqa: E402
 MARKS = ("<!-- membership figures -->", "<!-- /membership figures -->")
 
 NEVER = float("inf")
-NAMES = {"minuteman": "pyminuteman", "patient": "pyminuteman, patient", "serf": "serf"}
+NAMES = {"minuteman": "pyminuteman", "serf": "serf", "memberlist": "memberlist, tuned"}
+STAGES = ("suspected", "down")
+LOSS_SHARE = 0.1
 PAUSE_SECONDS = 1.0  # the shortest of the measured pauses that pyminuteman takes for a death
 
 
@@ -39,7 +41,7 @@ def spread(values: Spread | None) -> str:
 def detections(data: dict[str, Any]) -> str:
     rows = []
     for name, found in data["peers"].items():
-        for what in ("suspected", "down") if name != "serf" else ("down",):
+        for what in STAGES if PEERS[name].suspicion_spreads else ("down",):
             told = figures.detection(found, what)
             wrong = figures.alarms(found.get("detection", []))
             cells = [f"{NAMES[name]}: {what}", str(len(found.get("detection", []))), spread(told.first), spread(told.last)]
@@ -59,7 +61,7 @@ def false_alarms(data: dict[str, Any]) -> str:
                 continue
             said = figures.alarms(records)
             suspicions = f"{said.suspicions}"
-            if name == "serf":  # nobody but the prober says so, and nobody says when it is over
+            if not PEERS[name].suspicion_ends:  # nobody but the prober says so, and nobody says when it is over
                 longest = "?" if said.suspicions else "-"
             else:
                 longest = number(NEVER if said.suspicions_not_over else said.longest_after_cause_seconds)
@@ -94,9 +96,11 @@ def _scenarios(data: dict[str, Any]) -> dict[str, Any]:
     scenarios: dict[str, Any] = {"cold start": lambda found: found.get("cold_start", [])}
     scenarios["the contact starts last"] = lambda found: found.get("join_at_once", [])
     scenarios["at rest"] = lambda found: found.get("at_rest", [])
+    scenarios[f"{data['victims']} nodes die at once"] = lambda found: found.get("detection", [])
     scenarios[f"8 busy loops, {seconds:.0f} s"] = lambda found: found.get("busy", [])
     for share in sorted({record["share"] for record in _first(data, "loss")}):
-        scenarios[f"{share:.0%} of packets lost"] = lossy(share)
+        seconds = sum(record["seconds"] for record in _first(data, "loss") if record["share"] == share)
+        scenarios[f"{share:.0%} of packets lost, {seconds:.0f} s"] = lossy(share)
     for length in sorted({record["seconds"] for record in _first(data, "frozen")}):
         scenarios[f"a node frozen for {length:g} s: alarms about that node"] = frozen(length, "of_it")
         scenarios[f"a node frozen for {length:g} s: all other alarms"] = frozen(length, "by_it", "elsewhere")
@@ -123,7 +127,7 @@ def thaws(data: dict[str, Any]) -> str:
             records = figures.frozen(found, length)
             ends = [record["alive_everywhere_after_seconds"] for record in records]
             known = [end for end in ends if end is not None]
-            if records and name != "serf":
+            if records and PEERS[name].suspicion_ends:
                 cells = [f"{length:g} s", NAMES[name], str(len(records)), str(marked_down(records))]
                 rows.append([*cells, spread(Spread.of(known)), str(len(ends) - len(known))])
     heading = [
@@ -190,78 +194,72 @@ def markdown(data: dict[str, Any]) -> str:
     parts += errors(data)
     for title, records, makers in (
         (f"## Detection\n\n{data['victims']} of {data['nodes']} nodes die at the same moment.", "detection", [detections]),
-        ("## Cold start", "cold_start", [cold_starts, cold_start_times]),
+        ("## Cold start", "join_at_once", [cold_starts, cold_start_times]),
         ("## False alarms\n\nAlarms are counted in pairs of an observer and a live node.", "cold_start", [false_alarms]),
         ("## Recovery after a freeze", "frozen", [thaws]),
         ("## Cost at rest", "at_rest", [costs]),
     ):
         if _first(data, records):
             parts += [title, *(make(data) for make in makers)]
-    if larger := scaling.kept():
-        parts += ["## Larger clusters, by simulation", scaling.markdown(larger)]
     return "\n\n".join(parts) + "\n"
 
 
-def summary(found: dict[str, Any]) -> tuple[str, str, str] | None:
-    """A peer's time to mark nodes down, the pauses that it took for deaths, and its packets a second.
-
-    None if one was not measured.
-    """
-    down = figures.detection(found, "down").last
-    pauses = figures.frozen(found, PAUSE_SECONDS)
+def summary(name: str, found: dict[str, Any]) -> list[str] | None:
+    """A peer's cells in the README's table, or None if one was not measured."""
+    suspected, down = (figures.detection(found, stage).last for stage in STAGES)
     packets = figures.at_rest(found, "sent_packets_per_second")
-    if not (down and pauses and packets):
+    losses = figures.lossy(found, LOSS_SHARE)
+    pauses = figures.frozen(found, PAUSE_SECONDS)
+    if not (suspected and down and packets and losses and pauses):
         return None
-    return number(down.median), f"{marked_down(pauses)} of {len(pauses)}", number(packets[0])
+    wrong = figures.alarms(losses)
+    suspicion, false_reports = "no such event", f"{wrong.downs} down"
+    if PEERS[name].suspicion_spreads:
+        suspicion = number(suspected.median)
+        false_reports = f"{wrong.suspicions} suspect, {false_reports}"
+    return [suspicion, number(down.median), number(packets[0]), false_reports, f"{marked_down(pauses)} of {len(pauses)}"]
 
 
 def front_page(data: dict[str, Any]) -> str:
     """What the project's own README shows: the quick detection, and its price."""
+    loss_seconds = sum(record["seconds"] for record in figures.lossy(data["peers"]["minuteman"], LOSS_SHARE))
     heading = [
-        "with",
-        "all have marked them down after, s (median)",
+        f"{data['victims']} of {data['nodes']} die",
+        "all suspect them, s (median)",
+        "all mark them down, s",
+        "idle packets a second per node",
+        f"false alarms in {loss_seconds:g} s of {LOSS_SHARE * 100:g} % loss",
         f"a pause of {PAUSE_SECONDS:g} s counts as a death",
-        "packets a second from an idle node",
     ]
-    titles = {"minuteman": "our defaults", "patient": "`down_after_seconds = 5`", "serf": "the defaults of HashiCorp's serf"}
-    return table(heading, [[title, *summary(data["peers"][name])] for name, title in titles.items()]) + "\n"
+    return table(heading, [[found["title"], *summary(name, found)] for name, found in data["peers"].items()]) + "\n"
+
+
+def undetected(data: dict[str, Any]) -> list[str]:
+    """A doubt if our own times leave out a survivor that never noticed a death."""
+    missing = figures.detection(data["peers"].get("minuteman", {}), "down").missing
+    return [f"A survivor failed to mark a dead node down {missing} times."] if missing else []
 
 
 def readme_doubts(data: dict[str, Any]) -> list[str]:
     """Why the README may not show this run."""
-    missing = [
-        f"Not all scenarios of {NAMES[name]} were measured." for name in NAMES if not summary(data["peers"].get(name, {}))
-    ]
-    return [*errors(data), *missing, *other_work(data["machine"]["load_before"])]
+    partial = [name for name in NAMES if not summary(name, data["peers"].get(name, {}))]
+    missing = [f"Not all scenarios of {NAMES[name]} were measured." for name in partial]
+    return [*errors(data), *missing, *undetected(data), *other_work(data["machine"]["load_before"])]
 
 
 def about(data: dict[str, Any]) -> str:
     machine = data["machine"]
     titles = "; ".join(found["title"] for found in data["peers"].values())
     return (
-        f"{measured_on(machine)}; {titles}. The run had {data['nodes']} nodes and the seed {data['seed']}, and took "
-        f"{data['seconds_in_all'] / 60:.0f} minutes. The machine's load before it was {machine['load_before']}."
+        f"{measured_on(machine)}; {titles}. The run had {data['nodes']} nodes at ordinary priority "
+        f"and the seed {data['seed']}, and took {data['seconds_in_all'] / 60:.0f} minutes. "
+        f"The machine's load before it was {machine['load_before']}."
     )
 
 
 def save(data: dict[str, Any], results: Path) -> None:
-    """Write the tables and the picture."""
-    import picture  # noqa: PLC0415 - matplotlib takes a second, and not everybody has it
-
+    """Write the page of results, and the table in the project's README."""
     write_page(results / "membership.md", "Membership results", "make bench-membership", markdown(data))
-    picture.draw(data, results / "failure_detection.svg")
-
-
-def patience(data: dict[str, Any]) -> str:
-    parts = [about(data), *errors(data)]
-    parts += [f"## Detection\n\n{data['victims']} of {data['nodes']} nodes die at the same moment.", detections(data)]
-    parts += ["## False alarms\n\nAlarms are counted in pairs of an observer and a live node.", false_alarms(data)]
-    return "\n\n".join([*parts, "## Cost at rest", costs(data)]) + "\n"
-
-
-def save_patience(data: dict[str, Any], results: Path) -> None:
-    """Write the tables of the run with three lanes, and the table in the project's README."""
-    write_page(results / "patience.md", "What patience costs", "python benchmarks/membership/patience.py", patience(data))
     publish(README, MARKS, lambda: front_page(data), readme_doubts(data))
 
 

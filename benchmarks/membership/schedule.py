@@ -7,69 +7,43 @@ turns on whatever else this machine does meanwhile, and no figure rests on a sin
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import cost
 import failure_detection
 import false_alarms
 from cluster import Cluster
+from peers import PEERS
 from progress import Progress
 from records import Record
 
-PARTS = ("cold-start", "cost", "detection", "pauses", "false-alarms")
+PARTS = ("cold-start", "cost", "detection", "pauses", "loss", "busy", "rare-faults")
 
 _BUSY_LOOPS = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Effort:
-    """How much of each; `share` of a block where there are several."""
+    """How much of each; `share` of a block where there are several. The defaults are those of the README's table."""
 
-    repetitions: int  # of detection, and of the shortest freeze
-    victims: int  # at once
-    blocks: int
-    cold_starts: int  # in total; each block has at least one
-    longer_freezes: int  # of 1 s and of 2 s each
-    rest_seconds: float
-    loss_seconds: float  # at each rate
-    busy_seconds: float  # in one piece, in the first block
-    successions: int  # rounds of kills in succession
-    bereaved: int
-    freeze_seconds: tuple[float, ...] = (0.3, 1.0, 2.0)
-    loss_shares: tuple[float, ...] = (0.01, 0.05)
-    parts: Collection[str] = field(default=PARTS)
+    nodes: int = 40
+    peers: Collection[str] = tuple(PEERS)
+    parts: Collection[str] = ("cost", "detection", "pauses", "loss", "busy")
+    repetitions: int = 4  # of detection
+    blocks: int = 1
+    cold_starts: int = 1  # in total; each block has at least one
+    gradual: bool = False  # see Cluster
+    rest_seconds: float = 10.0
+    freezes: int = 2  # of each length
+    freeze_seconds: tuple[float, ...] = (0.3, 1.0)
+    loss_seconds: float = 20.0  # at each rate
+    loss_shares: tuple[float, ...] = (0.1,)
+    busy_seconds: float = 10.0  # in one piece, in the first block
+    rare_faults: int = 2  # of each kind
 
-    @classmethod
-    def full(cls, repetitions: int, nodes: int, parts: Collection[str]) -> Effort:
-        return cls(
-            repetitions=repetitions,
-            victims=max(1, nodes // 8),
-            blocks=min(4, repetitions),
-            cold_starts=10,
-            longer_freezes=max(1, 2 * repetitions // 5),
-            rest_seconds=60.0,
-            loss_seconds=30.0,
-            busy_seconds=60.0,
-            successions=12,
-            bereaved=8,
-            parts=parts,
-        )
-
-    @classmethod
-    def quick(cls, repetitions: int, nodes: int, parts: Collection[str]) -> Effort:
-        return cls(
-            repetitions=repetitions,
-            victims=max(1, nodes // 8),
-            blocks=1,
-            cold_starts=1,
-            longer_freezes=1,
-            rest_seconds=5.0,
-            loss_seconds=5.0,
-            busy_seconds=10.0,
-            successions=2,
-            bereaved=1,
-            parts=parts,
-        )
+    @property
+    def victims(self) -> int:
+        return self.nodes // 8
 
     def share(self, total: int, block: int) -> int:
         """So many of a total fall to a block; the first blocks take the odd ones."""
@@ -80,16 +54,34 @@ class Effort:
         return max(0, self.share(self.cold_starts, block) - 1) if "cold-start" in self.parts else 0
 
 
+DEFAULT = Effort()
+SIZE = Effort(nodes=150, peers=("minuteman",), parts=("cost", "detection"), repetitions=3, gradual=True)
+QUICK = Effort(nodes=10, repetitions=1, rest_seconds=2.0, freezes=1, loss_seconds=2.0, busy_seconds=1.0, rare_faults=1)
+LONG = Effort(
+    parts=PARTS,
+    repetitions=20,
+    blocks=4,
+    cold_starts=10,
+    rest_seconds=60.0,
+    freezes=8,
+    freeze_seconds=(0.3, 1.0, 2.0),
+    loss_seconds=30.0,
+    loss_shares=(0.01, 0.05, 0.1),
+    busy_seconds=60.0,
+    rare_faults=8,
+)
+
+
 def expected_lines(effort: Effort, peer_has_neighbours: bool) -> int:
     """How many lines of progress a peer will have written in all."""
     lines = effort.blocks + sum(map(effort.extra_cold_starts, range(effort.blocks)))
     lines += effort.blocks * (("cost" in effort.parts) + ("cold-start" in effort.parts))
     lines += effort.repetitions * ("detection" in effort.parts)
-    if "pauses" in effort.parts:
-        lines += effort.repetitions + (len(effort.freeze_seconds) - 1) * effort.longer_freezes
-    if "false-alarms" in effort.parts:
-        lines += effort.successions
-        lines += (effort.bereaved + effort.longer_freezes) * peer_has_neighbours + effort.blocks * len(effort.loss_shares) + 1
+    lines += len(effort.freeze_seconds) * effort.freezes * ("pauses" in effort.parts)
+    lines += effort.blocks * len(effort.loss_shares) * ("loss" in effort.parts)
+    lines += "busy" in effort.parts
+    if "rare-faults" in effort.parts:
+        lines += effort.rare_faults * (3 if peer_has_neighbours else 1)
     return lines
 
 
@@ -116,19 +108,19 @@ def _one_cluster(cluster: Cluster, effort: Effort, block: int, progress: Progres
         yield "detection", failure_detection.measure(cluster, share, effort.victims, progress)
     if "pauses" in effort.parts:
         for seconds in effort.freeze_seconds:
-            total = effort.repetitions if seconds == min(effort.freeze_seconds) else effort.longer_freezes
-            yield "frozen", false_alarms.frozen(cluster, seconds, effort.share(total, block), progress)
-    if "false-alarms" in effort.parts:
-        yield from _alarms(cluster, effort, block, progress)
-
-
-def _alarms(cluster: Cluster, effort: Effort, block: int, progress: Progress) -> Iterator[tuple[str, list[Record]]]:
-    if cluster.peer.has_neighbours:
-        yield "still", false_alarms.standing_still(cluster, effort.share(effort.longer_freezes, block), progress)
-        yield "bereaved", false_alarms.bereaved(cluster, effort.share(effort.bereaved, block), progress)
-    if rounds := effort.share(effort.successions, block):
-        yield "killed_in_succession", false_alarms.killed_in_succession(cluster, rounds, effort.victims, progress)
-    for share in effort.loss_shares:
-        yield "loss", false_alarms.under_loss(cluster, share, effort.loss_seconds / effort.blocks, progress)
-    if block == 0:
+            yield "frozen", false_alarms.frozen(cluster, seconds, effort.share(effort.freezes, block), progress)
+    if "loss" in effort.parts:
+        for lost in effort.loss_shares:
+            yield "loss", false_alarms.under_loss(cluster, lost, effort.loss_seconds / effort.blocks, progress)
+    if "busy" in effort.parts and block == 0:
         yield "busy", false_alarms.under_busy_loops(cluster, _BUSY_LOOPS, effort.busy_seconds, progress)
+    if "rare-faults" in effort.parts:
+        yield from _rare_faults(cluster, effort.share(effort.rare_faults, block), effort.victims, progress)
+
+
+def _rare_faults(cluster: Cluster, rounds: int, victims: int, progress: Progress) -> Iterator[tuple[str, list[Record]]]:
+    if cluster.peer.has_neighbours:
+        yield "still", false_alarms.standing_still(cluster, rounds, progress)
+        yield "bereaved", false_alarms.bereaved(cluster, rounds, progress)
+    if rounds:
+        yield "killed_in_succession", false_alarms.killed_in_succession(cluster, rounds, victims, progress)

@@ -28,15 +28,55 @@ def call(code: str, given: object) -> Any:
 def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     done = subprocess.run([sys.executable, BENCHMARK / "report.py"], capture_output=True, text=True, check=True)
     assert (BENCHMARK / "results" / "membership.md").read_text().endswith(done.stdout.strip() + "\n")
-    page = call("import report; print(json.dumps(report.patience(given)))", kept())
-    assert (BENCHMARK / "results" / "patience.md").read_text().endswith(page)
     front, doubts = call("import report; print(json.dumps([report.front_page(given), report.readme_doubts(given)]))", kept())
     assert doubts == []
     assert front.strip() in (ROOT / "README.md").read_text()
 
 
+def test_the_manual_shows_the_sizes_of_the_saved_runs() -> None:
+    runs = [json.loads((BENCHMARK / "results" / name).read_text()) for name in ("size.json", "scaling.json")]
+    assert of_sizes("doubts", *runs) == []
+    assert (BENCHMARK / "results" / "size.md").read_text().endswith(of_sizes("markdown", *runs))
+    assert of_sizes("limits", *runs) in (ROOT / "docs" / "limits.md").read_text()
+
+
+def of_sizes(function: str, *runs: object) -> Any:
+    return call(f"import size_report; print(json.dumps(size_report.{function}(*given)))", runs)
+
+
+def made_up_run() -> dict[str, Any]:
+    suspect, down = ({"kind": kind, "outlived_cause_seconds": 0.1} for kind in ("suspect", "down"))
+    peers = {
+        name: {
+            "title": name,
+            "errors": [],
+            "detection": [repetition({"a": [0.1, 0.2]}) | {"down_seconds": {"a": [0.8, 0.9]}, "missing_down": 0}],
+            "at_rest": [{"sent_packets_per_second": {"mean": 10, "max": 11}}],
+            "loss": [{"share": 0.1, "seconds": 20, "alarms": [suspect, suspect, down]}],
+            "frozen": [{"seconds": 1.0, "of_it": [suspect]}, {"seconds": 1.0, "of_it": [suspect, down]}],
+        }
+        for name in ("minuteman", "serf", "memberlist")
+    }
+    return {"nodes": 3, "victims": 1, "machine": {"load_before": 0.0}, "peers": peers}
+
+
+def test_the_readme_shows_suspicions_only_where_programs_are_told_of_them() -> None:
+    text = call("import report; print(json.dumps(report.front_page(given)))", made_up_run())
+    assert "| minuteman | 0.2 | 0.9 | 10 | 2 suspect, 1 down | 1 of 2 |" in text
+    assert "| memberlist | no such event | 0.9 | 10 | 1 down | 1 of 2 |" in text
+
+
+def test_a_size_at_which_the_membership_went_wrong_is_not_for_the_manual() -> None:
+    real = made_up_run()
+    real["peers"]["minuteman"]["detection"][0] |= {"missing_down": 3, "alarms": [{"kind": "down"}]}
+    missed, false_down, violation = of_sizes("doubts", real, {"1000": {"findings": ["the graph is split"]}})
+    assert "3 times" in missed
+    assert "Live members" in false_down
+    assert "the graph is split" in violation
+
+
 def test_an_aborted_or_partial_run_on_a_busy_machine_is_not_for_the_readme() -> None:
-    data = kept()
+    data = made_up_run()
     data["peers"]["minuteman"]["errors"] = ["TimeoutError: n3"]
     del data["peers"]["serf"]
     data["machine"]["load_before"] = 1.5
@@ -47,7 +87,7 @@ def test_an_aborted_or_partial_run_on_a_busy_machine_is_not_for_the_readme() -> 
 
 
 def kept() -> Any:
-    return json.loads((BENCHMARK / "results" / "patience.json").read_text())
+    return json.loads((BENCHMARK / "results" / "membership.json").read_text())
 
 
 def repetition(suspected: dict[str, list[float]], missing: int = 0) -> dict[str, Any]:
@@ -86,10 +126,10 @@ def test_cold_starts_with_a_false_down_or_an_incomplete_view_are_counted() -> No
     assert text.endswith("| all nodes start at once | pyminuteman | 2 of 5 | 1 of 5 | 2.0 (3.0) |")
 
 
-@pytest.mark.parametrize("repetitions", [1, 3, 20])
-def test_a_full_run_has_ten_cold_starts_in_any_number_of_blocks(repetitions: int) -> None:
+@pytest.mark.parametrize("blocks", [1, 3, 4])
+def test_a_long_run_has_ten_cold_starts_in_any_number_of_blocks(blocks: int) -> None:
     code = (
-        "import report, schedule; effort = schedule.Effort.full(given, 40, schedule.PARTS); "
+        "import dataclasses, report, schedule; effort = dataclasses.replace(schedule.LONG, blocks=given); "
         "print(sum(1 + effort.extra_cold_starts(block) for block in range(effort.blocks)))"
     )
-    assert call(code, repetitions) == 10
+    assert call(code, blocks) == 10
