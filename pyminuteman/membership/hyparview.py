@@ -55,6 +55,8 @@ _REPLY_PEERS: Final = 8
 """Members listed in a reply: enough to continue the search, few enough for one datagram."""
 _REQUESTS_AT_ONCE: Final = 3
 _REQUESTS_MAX: Final = 64
+_RECALLS: Final = 5
+"""Probes to the last neighbour after it fell silent, spread over the time for which a lost request is awaited."""
 _HURRY_SECONDS: Final = 0.02
 """Pause after a refusal, to avoid a busy loop when every peer refuses."""
 
@@ -67,6 +69,8 @@ class Request:
     priority: Priority | None
     probed: Endpoint | None = None
     """Where the request is still to be sent, once the probe with its number is answered."""
+    recalls: int = 0
+    """For a probe to the last neighbour, how many are left, including this one."""
 
 
 class HyParView:
@@ -217,6 +221,8 @@ class HyParView:
             return []
         del self._requests[message.number]
         self._may_be_deaf = False
+        if request.recalls and len(self.active):
+            return []
         return self._ask(request.probed, request.node, request.priority, now)
 
     def on_heartbeat_of_stranger(self, sender: Peer, boot: bytes) -> list[Step]:
@@ -257,6 +263,7 @@ class HyParView:
             Send(link.peer.endpoint, (Disconnect(reason),)),
             LinkLost(link.peer, reason, accuse=reason is DisconnectReason.FAILED),
             *self._restart_search(now),
+            *(self._recall(link.peer.endpoint, _RECALLS, now) if reason is DisconnectReason.FAILED else ()),
         ]
 
     def supersede(self, node: NodeId, now: float) -> list[Step]:
@@ -278,6 +285,8 @@ class HyParView:
         request = self._requests.pop(timer.number, None)
         if request is None:
             return []
+        if request.recalls and request.probed is not None:
+            return self._recall(request.probed, request.recalls - 1, now)
         self._may_be_deaf = True
         if request.node is not None:
             self.passive.remove(request.node)
@@ -423,6 +432,16 @@ class HyParView:
             self._requests[self._number] = Request(node, priority, probed=endpoint)
             message = Probe(self._number)
         return [Send(endpoint, (message,)), SetTimer(RequestDue(self._number), now + timeout)]
+
+    def _recall(self, endpoint: Endpoint, recalls: int, now: float) -> list[Step]:
+        """Probe the last neighbour. After a short cut, we would be marked down before our lost requests time out."""
+        if len(self.active) or not recalls or len(self._requests) >= _REQUESTS_MAX:
+            return []
+        self._number += 1
+        # It names no node, because a lost request to the same node would hold it back.
+        self._requests[self._number] = Request(None, Priority.HIGH, probed=endpoint, recalls=recalls)
+        due = now + self._config.neighbor_timeout_seconds / _RECALLS
+        return [Send(endpoint, (Probe(self._number),)), SetTimer(RequestDue(self._number), due)]
 
     def _restart_search(self, now: float) -> list[Step]:
         self._search_pause = self._config.neighbor_retry_seconds

@@ -915,3 +915,19 @@ def test_a_lone_node_that_got_no_answer_asks_only_a_peer_that_has_answered_a_pro
     assert of_type(views.knock(contact, START + 1), Send) == [Send(contact, (Probe(2),))]
     assert of_type(views.on_probe_reply(ProbeReply(2), START + 1), Send) == [Send(contact, (Join(3),))]
     assert views.on_probe_reply(ProbeReply(2), START + 1) == []
+
+
+@pytest.mark.parametrize("outcome", ["silent", "answers", "linked meanwhile"])
+def test_the_last_neighbour_is_probed_five_times_after_it_fell_silent(outcome: str) -> None:
+    views, peer = Setting().views, make_peer(1)
+    views.on_join(Join(1), peer, bytes(8), START)
+    assert Send(peer.endpoint, (Probe(1),)) in views.drop(peer.id, DisconnectReason.FAILED, START)
+    for number in range(1, 5):
+        assert of_type(views.request_due(RequestDue(number), START), Send) == [Send(peer.endpoint, (Probe(number + 1),))]
+    if outcome == "silent":
+        assert views.request_due(RequestDue(5), START) == []
+    elif outcome == "answers":
+        assert Send(peer.endpoint, (Neighbor(6, Priority.HIGH, 200),)) in views.on_probe_reply(ProbeReply(5), START)
+    else:
+        views.on_join(Join(2), peer, bytes(8), START)
+        assert views.on_probe_reply(ProbeReply(5), START) == []

@@ -40,3 +40,19 @@ def test_a_deaf_node_displaces_no_link_and_returns_when_it_hears(*, was_member: 
     world.run(seconds=3)
     for process in world.processes:
         assert [member.status for member in process.node.members().values()] == [MemberStatus.ALIVE] * (len(world.hosts) - 1)
+
+
+@pytest.mark.parametrize("nodes", [5, 8])
+def test_a_cut_of_half_a_second_marks_nobody_down(nodes: int) -> None:
+    for seed in range(6):
+        world = Simulation(seed, nodes=nodes)
+        world.run(seconds=5 + seed * 0.059)
+        world.cut(world.hosts[:-1], world.hosts[-1:])
+        world.cut(world.hosts[-1:], world.hosts[:-1])
+        world.run(seconds=0.5)
+        world.heal()
+        for _ in range(40):
+            world.run(seconds=0.03)
+            statuses = {member.status for process in world.processes for member in process.node.members().values()}
+            assert MemberStatus.DOWN not in statuses
+        assert statuses == {MemberStatus.ALIVE}
