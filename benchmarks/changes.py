@@ -28,7 +28,7 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.machine import machine, measured_on
+from benchmarks.machine import machine, measured_with
 from benchmarks.tables import fill, table
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.prober import Prober
@@ -379,7 +379,7 @@ def main() -> None:
     ]
     text = (
         f"{table(heading, rows)}\n\n"
-        f"{measured_on(machine())}. Each cell is the median of {options.changes} changes, with the worst in brackets."
+        f"{measured_with(machine())}. Each cell is the median of {options.changes} changes, with the worst in brackets."
     )
     print(text)
     if save:

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from pyminuteman import __version__
+
 
 def machine() -> dict[str, Any]:
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
@@ -18,6 +20,7 @@ def machine() -> dict[str, Any]:
         "cpus": os.cpu_count(),
         "release": platform.release(),
         "python": platform.python_version(),
+        "version": __version__,
         "date": time.strftime("%Y-%m-%d"),
     }
 
@@ -40,3 +43,8 @@ def measured_on(found: Mapping[str, Any]) -> str:
         f"Measured {found['date']} on {found['cpu']}, {found['cpus']} processors, Linux {found['release']}, "
         f"Python {found['python']}"
     )
+
+
+def measured_with(found: Mapping[str, Any], packet_filter: str = "none of its packet filter rules") -> str:
+    """Like :func:`measured_on`, for a page that does not name our version and packet filter elsewhere."""
+    return f"{measured_on(found)}, pyminuteman {found['version']} with {packet_filter}"

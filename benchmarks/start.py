@@ -13,7 +13,7 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.machine import machine, measured_on
+from benchmarks.machine import machine, measured_with
 from benchmarks.tables import table, write_page
 
 CONFIG = """
@@ -83,7 +83,7 @@ def main() -> None:
     for case in told:
         got = [turn[case] for turn in turns]
         rows.append([f"`{case}`", f"{median(got):.0f}", f"{min(got):.0f}"])
-    text = f"{table(['CPU until the first line, ms', 'median', 'minimum'], rows)}\n\n{measured_on(machine())}; {runs} runs.\n"
+    text = f"{table(['CPU until the first line, ms', 'median', 'minimum'], rows)}\n\n{measured_with(machine())}; {runs} runs.\n"
     print(text)
     if options.save:
         write_page(Path(__file__).parent / "results" / "start.md", "Start-up time", "python benchmarks/start.py --save", text)

@@ -16,7 +16,7 @@ ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.datapath.plan import LANES, LOADS  # noqa: E402
-from benchmarks.machine import measured_on  # noqa: E402
+from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.tables import report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "datapath.json"
@@ -65,7 +65,8 @@ def markdown(data: Mapping[str, Any]) -> str:
     variant = data["rules"].get("iptables-retry")
     about = (
         f"Medians of {data['rounds']} rounds, with the quartiles in brackets. Each figure includes the client, the server and "
-        f"the kernel of both. {measured_on(data['machine'])}; in QEMU with one emulated processor: "
+        f"the kernel of both. {measured_with(data['machine'], 'the packet filter of each row')}"
+        f"; in QEMU with one emulated processor: "
         f"{versions}{f', {variant}' if variant else ''}. {data['seconds_in_all'] / 60:.1f} minutes in all."
     )
     return "\n\n".join([*(of_load(LOADS[load].title, samples) for load, samples in data["samples"].items()), about]) + "\n"

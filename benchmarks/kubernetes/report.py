@@ -15,7 +15,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.machine import measured_on  # noqa: E402
+from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.sources.report import is_busy  # noqa: E402
 from benchmarks.sources.spread import Spread, spread  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
@@ -56,7 +56,7 @@ def markdown(data: Mapping[str, Any]) -> str:
     about = (
         f"{plan['services']:,} Services with {plan['endpoints']} endpoints each; "
         f"{plan['rounds']} start{'s' if plan['rounds'] > 1 else ''} and {plan['rounds'] * plan['changes']} changes of each. "
-        f"{measured_on(data['machine'])}; Kubernetes {data['kubernetes']}, and IPVS of Linux {data['release']}, in one "
+        f"{measured_with(data['machine'])}; Kubernetes {data['kubernetes']}, and IPVS of Linux {data['release']}, in one "
         f"user-mode-linux guest with one processor, where a system call costs {number(data['system_call_us'])} us. Load of the "
         f"machine before {data['load_before']}, after {data['load_after']}; "
         f"{data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"

@@ -17,7 +17,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.machine import measured_on  # noqa: E402
+from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.scale.plan import LANES, STATES  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
@@ -100,7 +100,8 @@ def markdown(data: Mapping[str, Any]) -> str:
             parts += ["\n".join(filter(None, map(remark, runs)))]
     versions = "".join(f", {LANES[lane]} {version}" for lane, version in data["versions"].items())
     parts.append(
-        f"Each backend is checked every {data['interval_seconds']:g} s. {measured_on(data['machine'])}{versions}. "
+        f"Each backend is checked every {data['interval_seconds']:g} s. {measured_with(data['machine'], 'nftables')}"
+        f"{versions}. "
         f"{data['load_before']:g} processors were busy before the run, which took {data['seconds_in_all'] / 60:.1f} minutes."
     )
     return "\n\n".join(filter(None, parts)) + "\n"

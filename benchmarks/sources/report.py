@@ -15,7 +15,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.machine import measured_on  # noqa: E402
+from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.sources.deciding import CASES, SHAPES, STEPS  # noqa: E402
 from benchmarks.sources.parsing import INPUTS  # noqa: E402
 from benchmarks.sources.spread import Spread, spread  # noqa: E402
@@ -145,7 +145,7 @@ def about(data: Mapping[str, Any]) -> str:
     where = "in a user-mode-linux guest, one processor," if kernel["guest"] else "on the host,"
     busy = " **The machine was busy with other things meanwhile: the figures are too high.**" if is_busy(data) else ""
     return (
-        f"{measured_on(machine)}, etcd {data['etcd']}; IPVS of Linux {kernel['release']} {where} where a system call costs "
+        f"{measured_with(machine)}, etcd {data['etcd']}; IPVS of Linux {kernel['release']} {where} where a system call costs "
         f"{number(kernel['system_call_us'])} us, and {number(data['here']['system_call_us'])} us on the host. Load of the "
         f"machine before {data['load_before']}, after {data['load_after']}; "
         f"{data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"

@@ -16,7 +16,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))
 
-from benchmarks.machine import measured_on  # noqa: E402
+from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 
@@ -170,7 +170,7 @@ def about(data: dict[str, Any]) -> str:
     loads = " and ".join(number(load) for load in data["loads"])
     busy = " **The machine was busy with other things: elapsed times are too high.**" if data["loads"][0] > 1 else ""
     return (
-        f"{measured_on(machine)}, SQLite {data['restart']['sqlite']}{f', etcd {etcd}' if etcd else ''}; "
+        f"{measured_with(machine)}, SQLite {data['restart']['sqlite']}{f', etcd {etcd}' if etcd else ''}; "
         f"load {loads} before and after; {data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"
     )
 

@@ -27,7 +27,7 @@ import trio
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
 
-from benchmarks.machine import machine, measured_on  # noqa: E402
+from benchmarks.machine import machine, measured_with  # noqa: E402
 from benchmarks.store.large_node import EACH, LargeNode, address  # noqa: E402
 from benchmarks.store.restart import member  # noqa: E402
 from benchmarks.store.workload import node_ids  # noqa: E402
@@ -301,7 +301,7 @@ def main() -> int:
     for size in options.sizes:
         command = [sys.executable, __file__, "--one", str(size), "--turns", str(options.turns)]
         sizes[str(size)] = json.loads(subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout)
-    text = f"{markdown(sizes)}\n\n{measured_on(machine())}.\n"
+    text = f"{markdown(sizes)}\n\n{measured_with(machine())}.\n"
     print(text)
     if options.save:
         page = Path(__file__).parent / "results" / "steps.md"

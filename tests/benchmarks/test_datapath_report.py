@@ -29,7 +29,7 @@ def test_nothing_is_compared_with_a_lane_that_did_not_run() -> None:
 
 
 def test_the_page_says_what_was_measured_on(tmp_path: Path) -> None:
-    machine = {"date": "2026-01-01", "cpu": "a processor", "cpus": 2, "release": "6.1", "python": "3.11"}
+    machine = {"date": "2026-01-01", "cpu": "a processor", "cpus": 2, "release": "6.1", "python": "3.11", "version": "1.0"}
     data = {"rounds": 3, "machine": machine, "versions": {"Linux": "6.2"}, "rules": {"iptables-retry": "iptables-nft"}}
     report.save(data | {"seconds_in_all": 90, "samples": {"connection": SAMPLES}}, tmp_path / "datapath.json")
     page = (tmp_path / "datapath.md").read_text()

@@ -31,7 +31,14 @@ OVERLOADED = CASE | {
 
 def data_of(*runs: dict[str, Any]) -> dict[str, Any]:
     return {
-        "machine": {"date": "2026-01-01", "cpu": "a processor", "cpus": 2, "release": "6.1", "python": "3.11"},
+        "machine": {
+            "date": "2026-01-01",
+            "cpu": "a processor",
+            "cpus": 2,
+            "release": "6.1",
+            "python": "3.11",
+            "version": "1.0",
+        },
         "load_before": 0.1,
         "versions": {"haproxy": "2.6.1"},
         "interval_seconds": 2.0,
