@@ -9,10 +9,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void read_again(const uint8_t *payload, size_t size, const struct pmm_message *message)
 {
-	struct pmm_output output = {
-		.kind = message->kind, .number = message->number, .echo = message->echo, .held = message->held,
-		.round_ms = message->round_ms
-	};
+	struct pmm_output output = { .kind = message->kind,
+				     .number = message->number,
+				     .echo = message->echo,
+				     .held = message->held,
+				     .round_ms = message->round_ms };
 	uint8_t written[PMM_MESSAGE_MAX];
 	struct pmm_message again;
 	size_t length;
@@ -22,9 +23,10 @@ static void read_again(const uint8_t *payload, size_t size, const struct pmm_mes
 	length = pmm_message_write(&output, message->hash, written + 1);
 	written[0] = payload[0];
 	pmm_message_read(written, length + 1, &again);
-	if (length + 1 > size || again.kind != message->kind || again.number != message->number || again.round_ms != message->round_ms ||
-	    again.echo != message->echo || again.held != message->held || again.hash != message->hash ||
-	    !again.target != !message->target || (message->target && memcmp(again.target, message->target, PMM_NODE_SIZE)))
+	if (length + 1 > size || again.kind != message->kind || again.number != message->number ||
+	    again.round_ms != message->round_ms || again.echo != message->echo || again.held != message->held ||
+	    again.hash != message->hash || !again.target != !message->target ||
+	    (message->target && memcmp(again.target, message->target, PMM_NODE_SIZE)))
 		abort();
 }
 
