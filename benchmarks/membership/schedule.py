@@ -55,7 +55,7 @@ class Effort:
 
 
 DEFAULT = Effort()
-SIZE = Effort(nodes=150, peers=("minuteman",), parts=("cost", "detection"), repetitions=3, gradual=True)
+SIZE = Effort(nodes=150, peers=("minuteman",), parts=("cost", "detection"), repetitions=2, gradual=True)
 QUICK = Effort(nodes=10, repetitions=1, rest_seconds=2.0, freezes=1, loss_seconds=2.0, busy_seconds=1.0, rare_faults=1)
 LONG = Effort(
     parts=PARTS,
