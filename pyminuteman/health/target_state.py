@@ -47,7 +47,7 @@ class Health:
     """Whether any check has passed."""
     obstacle: Obstacle | None = None
     """What kept the last check from the backend; None if nothing is known to have."""
-    passed_at: float | None = None
+    passed_at: float | None = field(default=None, compare=False)
     """About when the last check that passed ended; None if none has."""
 
     @property
