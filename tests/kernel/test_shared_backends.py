@@ -78,6 +78,14 @@ class Site(BalancedHost):
     def vips(self, server: socket.socket, protocol: str, *addresses: str) -> list[Place]:
         vips = [(address, self.new_port()) for address in addresses]
         self.lead(vips, [server.getsockname()[:2]], protocol)
+        # A shared address is local all the time, and the packet filter gets its ports a moment after IPVS.
+        elements = [f"{address} . {protocol} . {port}" for address, port in vips if address in SHARED.values()]
+
+        def is_listed() -> bool:
+            rules = self.run(HOST, "nft", "list", "table", "inet", "minuteman")
+            return all(element in rules for element in elements)
+
+        until(is_listed, f"the packet filter has {elements}")
         return vips
 
     def collide(self, node: int, server: socket.socket, *targets: Place, seconds: float = PATIENCE_SECONDS / 8) -> None:
@@ -163,7 +171,6 @@ def test_vips_share_a_backend(site: Site, version: int, protocol: str, backend: 
     site.set_checksum_offload(on=offload)
     server = site.backend(backend, IN_CONTAINER[version] if backend == CONTAINER else site.address(backend, version), protocol)
     vips = site.vips(server, protocol, VIPS[version], VIPS[version], OTHER_VIPS[version], SHARED[version], SHARED[version])
-    assert f"{SHARED[version]} . " in site.run(HOST, "nft", "list", "set", "inet", "minuteman", f"shared{version}")
     for client in HOST, CONTAINER, OUTSIDE:
         site.collide(client, server, *vips)
 
