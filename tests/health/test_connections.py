@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import Counter
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -59,8 +60,9 @@ def sockets() -> int:
     return sum(name.startswith("socket:") for name in descriptors())
 
 
-def threads() -> int:
-    return len(list(Path("/proc/self/task").iterdir()))
+def resources() -> Counter[str]:
+    """Descriptors and threads by name. A count would mislead: trio ends an earlier test's idle thread at any time."""
+    return Counter([*descriptors(), *map(str, Path("/proc/self/task").iterdir())])
 
 
 @contextmanager
@@ -168,9 +170,9 @@ async def test_a_check_that_is_connected_to_itself_fails(address) -> None:
 
 async def test_a_silent_backend_times_out_and_nothing_is_left_afterwards() -> None:
     with silent_port() as server:
-        before = len(descriptors()), sockets(), threads()
+        before, sockets_before = resources(), sockets()
         async with open_monitor() as monitor:
-            assert (len(descriptors()), sockets(), threads()) == before, "a monitor without such checks needs nothing"
+            assert not resources() - before, "a monitor without such checks needs nothing"
             monitor.watch({"web": syn(server.getsockname(), IMPATIENT)})
             await more(monitor, "timed_out", 5)
             await until_async(lambda: monitor.health("web").reason == "no answer within 0.2 s")
@@ -178,11 +180,12 @@ async def test_a_silent_backend_times_out_and_nothing_is_left_afterwards() -> No
             monitor.watch({"web": syn(server.getsockname())})
             await until_async(lambda: monitor.metrics()["running"])
             monitor.watch({})
-            assert sockets() == before[1]
+            assert sockets() == sockets_before
             monitor.watch({"web": syn(server.getsockname())})
             await until_async(lambda: monitor.metrics()["running"])
+            assert resources() - before
         monitor.watch({"other": syn(server.getsockname())})
-        await until_async(lambda: (len(descriptors()), sockets(), threads()) == before)
+        await until_async(lambda: not resources() - before, lambda: f"these are released: {resources() - before}")
 
 
 STALLING = """
