@@ -1,7 +1,7 @@
 """Hearing, which decides whether a failure may cost open connections. Pure. Times are seconds of a monotonic clock.
 
 A failure is *believed* once an attempt has failed that began while this host's own link worked, and stays so until it ends.
-:mod:`~pyminuteman.controller.own_link` judges the link. It is told of other members and, if none is alive, of the answers of
+:mod:`~pyminuteman.controller.own_link` decides whether the link works. It uses the other members or, if none is alive, the
 :mod:`~pyminuteman.controller.backends.witnesses`.
 """
 
