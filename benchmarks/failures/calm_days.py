@@ -19,7 +19,10 @@ from pyminuteman.testing.daemon_cluster import DaemonCluster
 
 _DEFAULTS, _STRICT, _PLAIN = CALM_LANES.values()
 STRICT_SETTINGS = (
-    f'check = {{ kind = "http", port = {backend.CHECK_PORT}, path = "/primary", interval = "500ms", timeout = "3s" }}',
+    (
+        f'check = {{ kind = "http", port = {backend.CHECK_PORT}, path = "/primary", '
+        'interval = "500ms", fast_interval = "500ms", timeout = "3s" }'
+    ),
     'when_all_fail = "refuse"',
     "cut_connections = true",
 )

@@ -15,9 +15,8 @@ from pyminuteman.vips.health_check import SECRET_FIELDS, HealthCheck, InvalidHea
 SHORT_FORMS: Final = "syn, tcp, udp, http:/PATH, https:/PATH, dns:NAME or exec:/PROGRAM"
 _TEXTS: Final = ("method", "host", "sni", "ca_file", "name", "type")
 _TYPES: Final = {**dict.fromkeys(_TEXTS, str), "port": int, "rise": int, "fall": int, "verify": bool}
-CHECK_KEYS: Final = frozenset(
-    {"kind", "interval", "timeout", "statuses", "send_hex", "expect", "expect_hex", *SECRET_FIELDS, *_TYPES}
-)
+_TIMES: Final = ("interval", "fast_interval", "timeout")
+CHECK_KEYS: Final = frozenset({"kind", "statuses", "send_hex", "expect", "expect_hex", *_TIMES, *SECRET_FIELDS, *_TYPES})
 _STATUSES: Final = re.compile(r"([1-5])xx|([1-5]\d\d)(?: *- *([1-5]\d\d))?", re.ASCII | re.IGNORECASE)
 _STATUSES_MAX: Final = 500
 """As many as there are."""
@@ -88,7 +87,7 @@ def _of_table(row: Mapping[str, Any], place: Place) -> dict[str, Any]:
     values["kind"] = typed.word(get(row, "kind", place, str))
     for key in values.keys() & {"method", "type"}:
         values[key] = values[key].upper()
-    for key in ("interval", "timeout"):
+    for key in _TIMES:
         if (value := row.get(key)) is not None:
             seconds = typed.seconds(value)
             values[f"{key}_seconds"] = value if seconds is None else seconds

@@ -17,7 +17,7 @@ PAYLOAD_MAX_BYTES: Final = 1024
 STATUSES_OK: Final = frozenset(range(200, 300))
 DNS_TYPES: Final = {"A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "PTR": 12, "MX": 15, "TXT": 16, "AAAA": 28, "SRV": 33}
 """The numbers are those of RFC 1035, 3596 and 2782."""
-_COMMON: Final = ("port", "interval_seconds", "timeout_seconds", "rise", "fall")
+_COMMON: Final = ("port", "interval_seconds", "fast_interval_seconds", "timeout_seconds", "rise", "fall")
 _HTTP: Final = (*_COMMON, "path", "method", "host", "statuses", "headers", "expect")
 FIELDS_OF_KINDS: Final[Mapping[str, tuple[str, ...]]] = {
     "": (),
@@ -69,6 +69,7 @@ class HealthCheck:
     interval_seconds: float | None = None
     timeout_seconds: float | None = None
     rise: int | None = None
+    """How many checks in a row must pass. If it is set here, they are a whole interval apart."""
     fall: int | None = None
     path: str = field(default="/", repr=False)
     """The path and the query. Like ``headers`` and ``send`` it may hold a secret, and is left out of the ``repr``."""
@@ -93,6 +94,11 @@ class HealthCheck:
     type: str = "A"
     command: tuple[str, ...] = field(default=(), repr=False)
     """An absolute path and arguments, in which ``{address}`` and ``{port}`` stand for the backend's."""
+    fast_interval_seconds: float | None = None
+    """The time between the checks that count towards ``fall`` or ``rise``.
+
+    By default it is at most half a second, except for the passes of a ``rise`` that is set here.
+    """
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
@@ -118,6 +124,7 @@ class HealthCheck:
             name: str = "",
             type: str = "A",  # noqa: A002 - the word of DNS
             command: Sequence[str] = (),
+            fast_interval_seconds: float | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -220,6 +227,7 @@ _PAYLOAD: Final = _payload, f"a string of at most {PAYLOAD_MAX_BYTES} bytes"
 _RULES: Final[Mapping[str, tuple[Callable[[Any], Any], str]]] = {
     "port": (_number(1, PORT_MAX, int), f"a port (1 to {PORT_MAX})"),
     "interval_seconds": _TIME,
+    "fast_interval_seconds": _TIME,
     "timeout_seconds": _TIME,
     "rise": _COUNT,
     "fall": _COUNT,

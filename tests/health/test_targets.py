@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from random import Random
 from typing import Any
 
 import pytest
 
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.exchanges import DatagramCheck, DNSCheck, StreamCheck
+from pyminuteman.health.hysteresis import Hysteresis
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.options import HealthConfig
 from pyminuteman.health.targets import permitted, suits, target_of
@@ -50,6 +52,45 @@ def test_a_description_becomes_its_check(description: Any, protocol: Protocol, c
 def test_the_numbers_of_a_check_replace_only_those_defaults() -> None:
     policy = target({"kind": "tcp", "rise": 1}).policy
     assert (policy.rise, policy.fall, policy.trusts_first_failure) == (1, 7, True)
+
+
+def started(keys: dict[str, Any], **defaults: Any) -> Hysteresis:
+    """The state of a check with these keys, before its first result."""
+    check = read_check({"kind": "tcp", **keys}, ())
+    return Hysteresis(target_of(check, HealthConfig(jitter=0, **defaults), CONTAINER, TCP).policy, Random(1), 0.0)
+
+
+@pytest.mark.parametrize(
+    ("keys", "up", "down"),
+    [
+        ({}, 0.5, 0.5),
+        ({"fall": 3}, 0.5, 0.5),
+        ({"rise": 3}, 4, 0.5),
+        ({"fast_interval": "1s"}, 1, 1),
+        ({"rise": 3, "fast_interval": "1s"}, 1, 1),
+        ({"fast_interval": "9s"}, 9, 9),
+    ],
+)
+def test_the_keys_of_a_check_decide_how_far_apart_its_counted_results_are(keys: dict[str, Any], up: float, down: float) -> None:
+    state = started(keys, interval_seconds=4, rise=3)
+    assert state.due <= 0.5
+    state.postpone(0.0)  # the first check was void
+    waits = [state.due]
+    for result in "+++---+++":
+        state.record(result == "+", 0.0)
+        waits.append(state.due)
+    assert waits == [0.5, up, up, 4, down, down, 4, up, up, 4]
+
+
+@pytest.mark.parametrize(
+    ("keys", "results", "is_healthy"),
+    [({"rise": 30}, "++--", True), ({"rise": 30}, "++---", False), ({"rise": 30}, "-", False), ({}, "+-", False)],
+)
+def test_a_lapse_during_a_long_first_rise_needs_fall_failures(keys: dict[str, Any], results: str, is_healthy: bool) -> None:
+    state = started(keys)
+    for result in results:
+        state.record(result == "+", 0.0)
+    assert state.healthy == is_healthy
 
 
 @pytest.mark.parametrize(

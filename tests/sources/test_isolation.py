@@ -230,6 +230,7 @@ async def test_checks_follow_the_verdict_of_the_policy(checks) -> None:
     [
         ({"check": '{ kind = "tcp", timeout = 61 }'}, "at most 60 s"),
         ({"check": '{ kind = "tcp", interval = 0.05 }'}, "at least 0.1 s"),
+        ({"check": '{ kind = "tcp", fast_interval = 0.05 }'}, "fast_interval must be at least 0.1 s"),
         ({"prefer": "x" * 4097}, "the limit is 4,096"),
         ({f"v{number}.vip": f"tcp://11.0.1.{number}:80" for number in range(100)}, "more than 100 VIPs"),
     ],
