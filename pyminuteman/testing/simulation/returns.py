@@ -1,0 +1,301 @@
+"""Seeded absences beside a database with one writer: some machines are away, perhaps the database fails over, and they return.
+
+A seed draws which machines have a node and the VIP's file, the check's timing, who is away, in which way and for how long.
+An old primary that returns goes on claiming its role for a while, but for less than the check's ``rise`` takes.
+:class:`~pyminuteman.testing.checkers.one_writer.OneWriter` checks the kernels. In the end, all must use the primary alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from itertools import product
+from random import Random
+from typing import Final
+
+from pyminuteman.controller.backends.records import Gateway
+from pyminuteman.health.hysteresis import CheckPolicy
+from pyminuteman.health.results import Result
+from pyminuteman.ipvs import ServiceKey
+from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.effects import Effect
+from pyminuteman.membership.records import Record
+from pyminuteman.testing.checkers.one_writer import OneWriter
+from pyminuteman.testing.simulation.balancers import BalancerCore, Balancers
+from pyminuteman.testing.simulation.balancing import Outcome
+from pyminuteman.testing.simulation.calm_days import SETTLED_SECONDS
+from pyminuteman.testing.simulation.calm_vips import Listed, happens
+from pyminuteman.testing.simulation.process import Host
+from pyminuteman.testing.simulation.seeds import seeded
+from pyminuteman.testing.simulation.stores import StoreCore
+from pyminuteman.testing.simulation.story import WORLD, Story
+from pyminuteman.testing.simulation.world import PORT, Simulation, SimulationFailed
+from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
+
+_SERVICE: Final = ServiceKey.tcp("11.0.0.1", 5432)
+_CHECK_PORT: Final = 8008
+_GATEWAY: Final = Gateway("10.255.255.254", 1, is_on_the_way=False)
+_TIMERS_SECONDS: Final = (0.4, 1.0, 3.0, 5.0, 10.0, 15.0, 20.0, 60.0, 70.0, 130.0)
+"""Suspicion, a member's death, a host's silence, a blocked loop, a host's death, a handover, an orphan, and the lease."""
+_RETURN_SECONDS: Final = 45.0
+"""Beside its ``rise``, a return may take this long: the search for lost members, a starting daemon, and a doubted link."""
+
+LAYOUTS: Final = (
+    # The machines that have a node, and those of them that have the file. "old" is the first primary.
+    ("old new", "old new"),
+    ("old new app", "old new"),
+    ("old new app web", "old new"),
+    ("old new app", "old new app"),
+    ("old new app web", "web"),
+    ("old new app web", "old web"),
+    ("old new app", "new"),
+    ("app web", "web"),
+    ("app web spare", "web"),
+    ("app web spare", "web spare"),
+    ("app web spare", "app web spare"),
+)
+OF_MACHINES: Final = ("no power", "cable", "only the gateway", "pause")
+OF_DAEMONS: Final = ("stop", "crash", "freeze")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Absence:
+    """What happens in one run. Machines are named as in :data:`LAYOUTS`.
+
+    Attributes:
+        fails_over: Whether "new" becomes the primary meanwhile.
+        claim_seconds: How long an old primary that was away goes on passing its check after its return.
+        falls_silent: Whether an old primary that stayed ignores its check, instead of answering that it is a replica.
+        is_check_hidden: Whether a firewall lets only each server itself reach the port of its check.
+    """
+
+    nodes: tuple[str, ...]
+    files: tuple[str, ...]
+    away: tuple[str, ...]
+    kind: str
+    seconds: float
+    fails_over: bool
+    policy: CheckPolicy
+    claim_seconds: float = 0.0
+    falls_silent: bool = False
+    is_check_hidden: bool = False
+
+    @property
+    def rise_seconds(self) -> float:
+        """The longest time that ``rise`` passes take."""
+        return (self.policy.rise + 1) * self.policy.interval_seconds * (1 + self.policy.jitter)
+
+
+def draw(rng: Random) -> Absence:
+    """Draw an absence."""
+    nodes, files = (tuple(names.split()) for names in rng.choice(LAYOUTS))
+    kind = rng.choice(OF_MACHINES * 2 + OF_DAEMONS)
+    away = {"old" if happens(rng, 0.5) else rng.choice(nodes)}
+    if happens(rng, 0.3):
+        away.add(rng.choice(nodes))
+    if len(away) > 1 and away.issuperset(files):
+        # What all checking hosts find in the company of another node is all that the cluster knows, and so counts.
+        away = {rng.choice(files)}
+    fails_over = "new" not in away and happens(rng, 0.8 if "old" in away else 0.4)
+    rise, interval = rng.choice(((2, 0.5), (8, 0.5), (20, 0.5), (20, 0.5), (12, 2.0), (50, 3.0)))
+    policy = CheckPolicy(rise=rise, interval_seconds=interval, timeout_seconds=rng.choice((1.0, 3.0)))
+    seconds = rng.choice(_TIMERS_SECONDS) * rng.uniform(0.8, 1.2)
+    if happens(rng, 0.4):
+        seconds += rise * interval  # the new primary has then been admitted
+    return Absence(
+        nodes=nodes,
+        files=files,
+        away=tuple(sorted(away)),
+        kind=kind,
+        seconds=seconds,
+        fails_over=fails_over,
+        policy=policy,
+        claim_seconds=(rise - 1) * interval * rng.uniform(0.2, 0.85),
+        falls_silent=happens(rng, 0.3),
+    )
+
+
+class _BehindAGateway(Balancers):
+    def make(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:
+        core = BalancerCore(me, config=config, rng=rng, wall_offset=wall_offset, cores=self)
+        core.controller.states.cuts.witnesses.gateway_for = lambda _address: _GATEWAY
+        return core
+
+
+class Database:
+    """The machines of an absence, and what can happen to them."""
+
+    def __init__(self, absence: Absence, seed: int, story: Story) -> None:
+        self.absence = absence
+        cores = _BehindAGateway(seed)
+        self.machines = cores.machines
+        self.world = Simulation(seed, nodes=len(absence.nodes), core=cores, story=story)
+        self.machines.clock = lambda: self.world.now
+        self.hosts = dict(zip(absence.nodes, self.world.hosts, strict=True))
+        self.addresses = {"old": "10.99.0.1", "new": "10.99.0.2"}
+        self.addresses |= {name: host.endpoint.address for name, host in self.hosts.items()}
+        self.log(f"{absence}; {self.addresses}")
+        for name in absence.nodes:
+            self.machines.add(self.addresses[name], [Listed("vips", [self._vip()])] if name in absence.files else [])
+        for name in "old", "new":
+            self.machines.servers |= {self.server(name), self._check_port(name)}
+        self.machines.replicas.add(self._check_port("new"))
+        self._hide_checks()
+        self.checker = OneWriter(self.world, _SERVICE)
+        cores.after_sync.append(self.checker.synced)
+
+    def _vip(self) -> VIP:
+        policy = self.absence.policy
+        check = HealthCheck(
+            "http",
+            port=_CHECK_PORT,
+            path="/primary",
+            interval_seconds=policy.interval_seconds,
+            timeout_seconds=policy.timeout_seconds,
+            rise=policy.rise,
+        )
+        backends = [Backend(self.addresses[name], _SERVICE.port) for name in ("old", "new")]
+        settings = VIPSettings(check=check, when_all_fail="refuse", cut_connections=True)
+        return VIP.tcp(str(_SERVICE.address), _SERVICE.port, backends, settings)
+
+    def server(self, name: str) -> BackendKey:
+        return BackendKey(self.addresses[name], _SERVICE.port)
+
+    def _check_port(self, name: str) -> BackendKey:
+        return BackendKey(self.addresses[name], _CHECK_PORT)
+
+    def _hide_checks(self) -> None:
+        for client, server in product(self.absence.nodes, ("old", "new")) if self.absence.is_check_hidden else ():
+            if client != server:
+                self.machines.block(self.addresses[client], self._check_port(server), Result.REFUSED)
+
+    def log(self, what: str) -> None:
+        self.world.tell(WORLD, what)
+
+    def wait_for(self, primary: str, seconds: float) -> None:
+        """Run until all hosts use this server alone, or report those that do not after this time."""
+        end = self.world.now + seconds
+        while self.world.now < end and self._astray(primary):
+            self.world.run(seconds=0.25)
+        for name in self._astray(primary):
+            self.checker.findings.append(f"{self.world.now:.2f} {name} does not use {primary} alone after {seconds:.0f} s")
+
+    def _astray(self, primary: str) -> list[str]:
+        machines = {name: self.machines.by_address[self.addresses[name]] for name in self.hosts}
+        return [name for name, machine in machines.items() if self.checker.in_use(machine) != [self.server(primary)]]
+
+    # The database
+
+    def demote(self) -> None:
+        self.log("old gives up its role")
+        self.machines.replicas.add(self._check_port("old"))
+
+    def silence(self) -> None:
+        self.log("old ignores its check")
+        self.machines.away_until[self._check_port("old")] = float("inf")
+
+    def promote(self) -> None:
+        self.log("new is the primary")
+        self.machines.replicas.remove(self._check_port("new"))
+        self.checker.primary = self.server("new")
+
+    # The machines
+
+    def leave(self) -> None:
+        absence = self.absence
+        self.log(f"away: {' '.join(absence.away)} ({absence.kind})")
+        if absence.kind in OF_MACHINES:
+            self._cut_off(absence.away)
+        for host in self._away_hosts():
+            if absence.kind in {"pause", "freeze"}:
+                self.world.pause(host, absence.seconds)
+            elif absence.kind == "stop":
+                self.world.ask(host, _announce_restart)
+                self.world.call_at(self.world.now + 0.05, self.world.kill, host)
+            elif absence.kind in {"crash", "no power"}:
+                self.world.kill(host)
+            if absence.kind == "no power":
+                self.machines.switch(host.endpoint.address, on=False)
+
+    def come_back(self) -> None:
+        self.log("they are back")
+        self.machines.blocked.clear()
+        self._hide_checks()
+        self.world.heal()
+        for host in self._away_hosts():
+            self.machines.switch(host.endpoint.address, on=True)
+            self.world.start(host)
+
+    def _away_hosts(self) -> list[Host]:
+        return [host for name, host in self.hosts.items() if name in self.absence.away]
+
+    def _cut_off(self, names: Collection[str]) -> None:
+        far = {self.addresses[name] for name in names}
+        for client, server in product(self.addresses.values(), repeat=2):
+            if (client in far) != (server in far):
+                for port in PORT, _SERVICE.port, _CHECK_PORT:
+                    self.machines.block(client, BackendKey(server, port), Result.SILENT)
+        if self.absence.kind != "only the gateway":
+            for client in far:
+                self.machines.block(client, BackendKey(_GATEWAY.address, 0), Result.SILENT)
+        away = self._away_hosts()
+        self.world.partition(away, [host for host in self.world.hosts if host not in away])
+
+
+def _announce_restart(core: object, now: float) -> list[Effect]:
+    return core.announce_restart(now) if isinstance(core, BalancerCore) else []
+
+
+def play(database: Database) -> None:
+    """Let the absence happen, and leave the findings with the database's checker."""
+    absence, world, checker = database.absence, database.world, database.checker
+    world.run(seconds=SETTLED_SECONDS)
+    database.wait_for("old", absence.rise_seconds + _RETURN_SECONDS)
+    world.run(seconds=2 * absence.policy.interval_seconds)  # the last checking host has decided too
+    is_old_away = "old" in absence.away and absence.kind in OF_MACHINES
+    gone = absence.away if absence.kind in OF_MACHINES else ()
+    checker.stayed = {database.addresses[name] for name in absence.nodes if name not in gone}
+    if absence.fails_over or not is_old_away:
+        checker.primary = None if absence.fails_over else database.server("old")
+    world.run(seconds=0.1)
+    database.leave()
+    if absence.fails_over:
+        _fail_over(database, is_old_away=is_old_away)
+    world.run(seconds=absence.seconds)
+    database.come_back()
+    world.run(seconds=absence.claim_seconds + absence.policy.longest_detection_seconds)
+    database.wait_for("new" if absence.fails_over else "old", absence.rise_seconds + _RETURN_SECONDS)
+    world.run(seconds=15.0)  # a host that waited for a timer might admit the old primary only now
+
+
+def _fail_over(database: Database, *, is_old_away: bool) -> None:
+    absence, world = database.absence, database.world
+    promoted_at = world.now + min(2.0, absence.seconds / 2)
+    world.call_at(promoted_at, Database.promote, database)
+    if is_old_away:
+        world.call_at(world.now + absence.seconds + absence.claim_seconds, Database.demote, database)
+        return
+    (database.silence if absence.falls_silent and "old" not in absence.files else database.demote)()
+    # Like any balancer, a host uses both while one has risen and the other has yet to fall. Here there was time for both.
+    has_seen_it_all = absence.kind in {"cable", "only the gateway"}
+    database.checker.is_exclusive = has_seen_it_all and absence.seconds > 2 * absence.policy.longest_detection_seconds
+    if not set(absence.files) <= set(absence.away):
+        database.checker.is_exclusive = False
+
+
+def run(absence: Absence, seed: int = 0, story: Story | None = None) -> Outcome:
+    """Run one absence."""
+    story = story or Story()
+    database = Database(absence, seed, story)
+    findings = database.checker.findings
+    try:
+        play(database)
+    except SimulationFailed as error:
+        findings.append(f"{error}: {error.__cause__!r}")
+    return Outcome(seed, tuple(findings), tuple(story.last()), {"syncs": database.checker.syncs})
+
+
+def run_seed(seed: int, story: Story | None = None) -> Outcome:
+    """Run the absence of a seed."""
+    return run(draw(seeded("returns", seed)), seed, story)
