@@ -10,6 +10,7 @@ import pytest
 from pyminuteman.controller.backends.hosts import HostNews
 from pyminuteman.controller.backends.records import Gateway
 from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.backends.shared_results import OBJECTION
 from pyminuteman.controller.backends.steering import ClusterNews
 from pyminuteman.health.attempts import failed
 from pyminuteman.health.checks import failure_of
@@ -111,7 +112,8 @@ def failure(host: Host, result=SILENT, reason: str = "no answer within 1 s") -> 
 
 
 def shared(host: Watcher) -> list[bytes]:
-    return list(host.steering.entries(dict.fromkeys(host.steering.checks(), host.results[1])).values())
+    entries = host.steering.entries(dict.fromkeys(host.steering.checks(), host.results[1]))
+    return [value for name, value in entries.items() if OBJECTION not in name]  # an objection cuts nothing
 
 
 @pytest.mark.parametrize(
@@ -246,3 +248,27 @@ def test_a_promotion_does_not_make_a_mere_probe_certain() -> None:
 def test_only_the_refusal_of_the_backends_host_is_an_answer(code: int, expected: bool) -> None:
     last = failed(failure_of(OSError(code, ""), "10.0.0.1", 80), 0.1)
     assert is_answer(last.result, last.obstacle) is expected
+
+
+@pytest.mark.parametrize(("result", "found_again_after"), [(SILENT, 4), (REFUSED, 1)])
+def test_a_failure_found_without_members_is_told_once_it_is_found_again_beside_them(result, found_again_after: float) -> None:
+    host = database()
+    host.states.cuts.witnesses.gateway_for = lambda _address: ROUTER
+
+    def decide(gossip: Gossip, health: Health) -> None:
+        host.results[1] = health
+        cluster = ClusterNews(hosts={"10.0.0.9": HostNews(gossip, DAEMON_PORT)})
+        host.steering.decide(dict.fromkeys(host.steering.checks(), health), host.now, cluster)
+
+    host.decide = lambda: decide(Gossip.UNHEARD, failure(host, result))
+    host.decide()
+    host.run(5)
+    assert (host.states.cuts.hearing.believed, shared(host)) == ({(WEB, key(1))}, [])
+    stale = failure(host, result)
+    decide(Gossip.ALIVE, stale)
+    host.now += found_again_after
+    for health in stale, failure(host, result, reason=""):
+        decide(Gossip.ALIVE, health)
+        assert shared(host) == []
+    decide(Gossip.ALIVE, failure(host, result))
+    assert shared(host) == [stale.reason.encode()]

@@ -20,7 +20,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.resolution import Reach
-from tests.controller.backends import FAILED, HERE, WEB, Host, backend, key, web
+from tests.controller.backends import FAILED, HERE, SILENT, WEB, Host, backend, key, web
 
 UNDECIDED = Health(healthy=True, confirmed=False, since=0)
 PASSES = Health(healthy=True, confirmed=True, since=0, has_passed=True)
@@ -98,6 +98,18 @@ def test_a_new_vip_that_refuses_uses_no_backend_before_its_check() -> None:
     assert (host.weights(), host.out()) == ({1: 0, 2: 0}, {1: "unchecked", 2: "unchecked"})
     host.checked({2: PASSES})
     assert host.weights() == {1: 0, 2: 1}
+
+
+@pytest.mark.parametrize(("weight", "out"), [(1, {}), (0, {2: "unchecked"})])
+def test_a_missed_check_keeps_out_only_a_backend_that_takes_no_connections(weight: int, out: dict) -> None:
+    vip = web(2, check=HTTP, when_all_fail="refuse")
+    host = Watcher(web(2))
+    host.claim(vip.with_backends((backend(1), replace(backend(2), weight=weight))))
+    host.checked({1: PASSES, 2: replace(UNDECIDED, reason="no answer", failure=SILENT)})
+    host.claim(vip)
+    assert host.out() == out
+    host.checked({2: PASSES})
+    assert host.out() == {}
 
 
 def test_a_new_vip_does_not_start_on_a_backup_that_was_checked_first() -> None:

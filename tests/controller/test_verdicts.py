@@ -13,7 +13,7 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
 from pyminuteman.controller.backends.reachability import hosts_with_tags
-from pyminuteman.controller.backends.shared_results import Nodes, VIPVerdict
+from pyminuteman.controller.backends.shared_results import OBJECTION, Nodes, VIPVerdict, key_of_result
 from pyminuteman.controller.backends.verdicts import Verdicts
 from pyminuteman.controller.claims.entries import BACKUP, OPTIONS, ClaimTable, encode
 from pyminuteman.controller.claims.entries import CHECK as SHOWN_CHECK
@@ -212,6 +212,49 @@ def test_checking_is_left_to_the_backends_own_host():
         assert judge.verdicts.delegated == delegated
 
 
+def objection_of(node):
+    return key_of_result(PAIR, OBJECTION), node, b""
+
+
+def result_of(node, value=b""):
+    return key_of_result(PAIR), node, value
+
+
+def verdict_after(judge, *entries, live=(A, B), own=None):
+    judge.read(entries)
+    judge.verdicts.decide({PAIR: own} if own else {}, Nodes(live=dict.fromkeys(live, (DB.agent,))), 0.0)
+    return judge.verdicts.current[PAIR].verdict
+
+
+def test_an_objection_of_a_live_claimant_keeps_a_backend_out_and_takes_none_out():
+    disputed = result_of(A), result_of(B, b"silent"), objection_of(B)
+    judge = Judge()
+    assert [verdict_after(judge, *disputed, live=live) for live in ([B], [A, B], [A], [A, B])] == [BAD, BAD, GOOD, GOOD]
+    assert judge.verdicts.objected == {PAIR}, "it would wait if it took no connections"
+    assert (verdict_after(judge, *disputed, own=PASSES), judge.verdicts.objected) == (GOOD, set())
+    assert verdict_after(judge, result_of(A, b"503")) is BAD
+    assert verdict_after(judge, result_of(A), objection_of(STRANGER), live=[A, STRANGER]) is GOOD
+
+
+def test_a_node_that_objects_to_the_pass_of_the_backends_host_goes_on_checking_also_after_its_own_restart():
+    judge = Judge()
+    verdict_after(judge, result_of(A), objection_of(ME))
+    assert (judge.verdicts.delegated, judge.verdicts.again_at) == (set(), 1.0)
+    assert key_of_result(PAIR, OBJECTION) in judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ())
+    assert judge.verdicts.entries_of_vips({}, {PRIMARY}) == {}, "without its source, it could never lift the objection"
+    verdict_after(judge, result_of(A, b"503"), objection_of(ME), own=FAILS)
+    assert judge.verdicts.delegated == {PAIR}
+
+
+@pytest.mark.parametrize(("stored", "stays"), [(b"", False), (b"503", True)])
+def test_a_stored_pass_is_withdrawn_when_another_node_objects(stored, stays):
+    judge = Judge()
+    verdict_after(judge, result_of(ME, stored), own=UNDECIDED)
+    assert judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ()) == {key_of_result(PAIR): stored}
+    verdict_after(judge, result_of(ME, stored), objection_of(B), own=UNDECIDED)
+    assert bool(judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ())) is stays
+
+
 def test_our_verdict_stays_published_until_the_check_decides_or_ends():
     judge = Judge()
     failed = judge.verdicts.entries_of_vips({PAIR: FAILS}, ())
@@ -281,7 +324,8 @@ def test_a_node_checks_what_the_policy_accepts_and_the_backends_own_host_does_no
     results = dict.fromkeys(steering.checks(), replace(FAILS, failure=Result.FAILED))
     assert [target.check.address for target in results] == [THERE]
     steering.decide(results, 0.0)
-    assert list(steering.entries(results).values()) == [b"503"]
+    pair = PRIMARY, there.key
+    assert steering.entries(results) == {key_of_result(pair): b"503", key_of_result(pair, OBJECTION): b""}
     steering.verdicts.delegated = frozenset({(PRIMARY, there.key)})
     assert (steering.checks(), steering.outline() != before) == ({}, True)
 

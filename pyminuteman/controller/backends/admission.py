@@ -1,12 +1,13 @@
-"""Keeps backends out until their health check has had its first say. Pure.
+"""Keeps backends out until their health check has had its say. Pure.
 
-:func:`~pyminuteman.controller.backends.rule.grade_unchecked` grades each when its check begins. It keeps that grade until the
-check has a result.
+1. :func:`~pyminuteman.controller.backends.rule.grade_unchecked` grades each when its check begins. It keeps that grade until
+   the check has a result.
+2. A backend that takes no connections waits for as long as a node objects to it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container
+from collections.abc import Collection, Container, Iterable
 
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.shared_results import Pair
@@ -26,8 +27,10 @@ class Admission:
         """Note how the kernel had a backend of a known service, before the first :meth:`decide`."""
         self._at_start[pair] = is_in_use
 
-    def decide(self, undecided: Collection[Pair], only_connect: Container[Pair]) -> dict[Pair, Trouble]:
-        """Return the backends that wait, of those whose check is undecided. Call it before each refresh of the table."""
+    def decide(
+        self, undecided: Collection[Pair], only_connect: Container[Pair], objected: Iterable[Pair]
+    ) -> dict[Pair, Trouble]:
+        """Return the backends that wait. Call it before each refresh of the table."""
         at_start, self._at_start = self._at_start, {}
         waiting: dict[Pair, Trouble] = {}
         for pair in undecided:
@@ -43,5 +46,9 @@ class Admission:
             )
             if trouble:
                 waiting[pair] = trouble
+        for pair in objected:
+            is_in_use = at_start.get(pair) or self._table.takes_connections(*pair)
+            if not is_in_use:
+                waiting[pair] = Trouble.UNCHECKED
         self._waiting = waiting
         return waiting

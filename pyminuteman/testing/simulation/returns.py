@@ -38,6 +38,7 @@ _CHECK_PORT: Final = 8008
 _GATEWAY: Final = Gateway("10.255.255.254", 1, is_on_the_way=False)
 _TIMERS_SECONDS: Final = (0.4, 1.0, 3.0, 5.0, 10.0, 15.0, 20.0, 60.0, 70.0, 130.0)
 """Suspicion, a member's death, a host's silence, a blocked loop, a host's death, a handover, an orphan, and the lease."""
+_SUSPICION_SECONDS: Final = 1.5
 _RETURN_SECONDS: Final = 45.0
 """Beside its ``rise``, a return may take this long: the search for lost members, a starting daemon, and a doubted link."""
 
@@ -103,6 +104,10 @@ def draw(rng: Random) -> Absence:
     seconds = rng.choice(_TIMERS_SECONDS) * rng.uniform(0.8, 1.2)
     if happens(rng, 0.4):
         seconds += rise * interval  # the new primary has then been admitted
+    # No check can notice a shorter absence. One that takes over from the server's own host needs only one attempt.
+    noticed_seconds = policy.timeout_seconds if "old" in files else policy.longest_detection_seconds
+    if "old" in away and kind in OF_MACHINES and seconds < noticed_seconds + _SUSPICION_SECONDS:
+        fails_over = False
     return Absence(
         nodes=nodes,
         files=files,
