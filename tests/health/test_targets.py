@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from random import Random
 from typing import Any
 
 import pytest
@@ -15,6 +14,7 @@ from pyminuteman.health.monitor import Target
 from pyminuteman.health.options import HealthConfig
 from pyminuteman.health.targets import permitted, suits, target_of
 from pyminuteman.ipvs import Protocol
+from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.check_document import read_check
 from pyminuteman.vips.model import Backend, BackendKey
 
@@ -57,7 +57,7 @@ def test_the_numbers_of_a_check_replace_only_those_defaults() -> None:
 def started(keys: dict[str, Any], **defaults: Any) -> Hysteresis:
     """The state of a check with these keys, before its first result."""
     check = read_check({"kind": "tcp", **keys}, ())
-    return Hysteresis(target_of(check, HealthConfig(jitter=0, **defaults), CONTAINER, TCP).policy, Random(1), 0.0)
+    return Hysteresis(target_of(check, HealthConfig(jitter=0, **defaults), CONTAINER, TCP).policy, seeded("checks", 1), 0.0)
 
 
 @pytest.mark.parametrize(
@@ -74,6 +74,7 @@ def started(keys: dict[str, Any], **defaults: Any) -> Hysteresis:
 def test_the_keys_of_a_check_decide_how_far_apart_its_counted_results_are(keys: dict[str, Any], up: float, down: float) -> None:
     state = started(keys, interval_seconds=4, rise=3)
     assert state.due <= 0.5
+    assert state.policy.longest_detection_seconds == 4 + 1 + 2 * (down + 1)
     state.postpone(0.0)  # the first check was void
     waits = [state.due]
     for result in "+++---+++":
