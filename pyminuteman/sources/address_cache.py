@@ -1,7 +1,8 @@
 """Looks up the host names that sources meet, with the system's resolver, and keeps their addresses.
 
-1. Names that are kept fresh are looked up again after 5 s, but at most 50 in a second. A source that waits for its lookups
-   repeats them after 25 s, and 5 s after a failure. The resolver does not tell an answer's time to live.
+1. Names that are kept fresh are looked up again after 5 to 20 s, depending on their number, but at most 50 in a second. A
+   source that waits for its lookups repeats them after 25 s, and 5 s after a failure. The resolver does not tell an answer's
+   time to live.
 2. A failed lookup keeps the previous addresses, whatever the reason for it.
 3. The order of an answer changes nothing, because name servers rotate it.
 4. A source that needs one address gets the lowest, IPv4 first, and keeps it for as long as the name has it.
@@ -22,6 +23,9 @@ from pyminuteman.addresses import WILDCARDS, format_address, parse_address
 REFRESH_SECONDS: Final = 25.0
 RETRY_SECONDS: Final = 5.0
 _FOLLOW_SECONDS: Final = 5.0
+_FOLLOW_MAX_SECONDS: Final = 20.0
+_FOLLOW_SECONDS_PER_NAME: Final = 0.2
+"""A lookup is two queries, so this makes 600 in a minute. By default, Pi-hole refuses a client that sends more than 1,000."""
 _FOLLOW_GAP_SECONDS: Final = 0.02
 _REVIEW_SECONDS: Final = 0.5
 """The shortest pause between two searches for due names, because each goes through all names."""
@@ -98,7 +102,8 @@ class HostAddresses:
         with trio.move_on_after(self._deadline):
             async with trio.open_nursery() as nursery:
                 for count, (name, known) in enumerate(self._take_due()):
-                    nursery.start_soon(self._look_up, name, known, trio.current_time() + count * _GAP_SECONDS, REFRESH_SECONDS)
+                    begin = trio.current_time() + count * _GAP_SECONDS
+                    nursery.start_soon(self._look_up, name, known, begin, REFRESH_SECONDS, RETRY_SECONDS)
         return {name: known.chosen for name, known in self._names.items() if known.chosen is not None}
 
     async def keep_fresh(self, changed: Callable[[], object]) -> None:
@@ -129,15 +134,16 @@ class HostAddresses:
 
     def _start_in_turn(self, nursery: trio.Nursery) -> None:
         now = trio.current_time()
+        period = min(max(len(self._names) * _FOLLOW_SECONDS_PER_NAME, _FOLLOW_SECONDS), _FOLLOW_MAX_SECONDS)
         for count, (name, known) in enumerate(self._take_due()):
             if known.answer.is_pending:  # a VIP waits for it, so it does not queue behind the repeated ones
-                begin = now + count * _GAP_SECONDS
+                begin, again = now + count * _GAP_SECONDS, _FOLLOW_SECONDS
             else:
-                begin = max(now, self._next_turn)
+                begin, again = max(now, self._next_turn), period
                 self._next_turn = begin + _FOLLOW_GAP_SECONDS
-            nursery.start_soon(self._look_up, name, known, begin, _FOLLOW_SECONDS)
+            nursery.start_soon(self._look_up, name, known, begin, again, again)  # failing names cause queries too
 
-    async def _look_up(self, name: str, known: _Name, began: float, again_seconds: float) -> None:
+    async def _look_up(self, name: str, known: _Name, began: float, again_seconds: float, retry_seconds: float) -> None:
         before = known.answer.addresses
         threads = self._threads_of_failing if known.answer.failure else self._threads
         answer = Answer(before, _SILENT)
@@ -151,7 +157,7 @@ class HostAddresses:
         finally:
             self.failures += bool(answer.failure)
             self.several += not answer.failure and len(answer.addresses) > 1
-            known.due = trio.current_time() + RETRY_SECONDS if answer.failure else began + again_seconds
+            known.due = trio.current_time() + retry_seconds if answer.failure else began + again_seconds
             self._note(known, answer)
 
     async def _report_silence(self, known: _Name) -> None:

@@ -5,6 +5,8 @@
 3. This host's own name gives the node's address: see :mod:`pyminuteman.sources.own_name`.
 4. A name without an address gives no backend, and is reported. If its VIP has no other backend, the VIP stays as it was.
 5. An edit that removes backends from a VIP waits for the first lookups of that VIP's new names, which may be the same servers.
+6. A VIP that would refuse clients until a name's new address is checked keeps the previous ones as backups: see
+   :mod:`pyminuteman.sources.name_moves`.
 """
 
 from __future__ import annotations
@@ -44,9 +46,17 @@ class BackendNames:
         self._served: Sequence[VIP] = ()
 
     def resolve(
-        self, state: SourceState, named: Mapping[VIPKey, NamesOfVIP], answer: Callable[[str], Answer], own: Sequence[str]
+        self,
+        state: SourceState,
+        named: Mapping[VIPKey, NamesOfVIP],
+        answer: Callable[[str], Answer],
+        own: Sequence[str],
+        left: Mapping[str, tuple[str, ...]] | None = None,
     ) -> SourceState:
-        """Add the backends of the names to a state that lacks them. ``own`` has this host's addresses, the best first."""
+        """Add the backends of the names to a state that lacks them.
+
+        ``own`` has this host's addresses, the best first. ``left`` has the addresses that names have just left.
+        """
         before, self._known = self._known, {}
         if not named:
             self._served = state.vips
@@ -71,9 +81,11 @@ class BackendNames:
                 unknown.add(vip.key)  # a node then keeps what it had before its restart, or what another host defines
             else:
                 vips.append(chosen)
-        self._served = tuple(vips)
+        self._served = tuple(vips)  # without former addresses, which must end even if the VIP stays as it was
+        if left:
+            vips = [_with_former(vip, named[vip.key], left, own) if vip.key in named else vip for vip in vips]
         return replace(
-            state, vips=self._served, problems=tuple(sorted(problems)), unknown=frozenset(unknown), host_names=tuple(names)
+            state, vips=tuple(vips), problems=tuple(sorted(problems)), unknown=frozenset(unknown), host_names=tuple(names)
         )
 
 
@@ -88,6 +100,24 @@ def _to_serve(resolved: _Resolved, served: VIP | None) -> VIP | None:
     if {backend.key for backend in served.backends} <= {backend.key for backend in resolved.vip.backends}:
         return resolved.vip
     return served
+
+
+def _with_former(vip: VIP, listed: NamesOfVIP, left: Mapping[str, tuple[str, ...]], own: Sequence[str]) -> VIP:
+    """Apply rule 6."""
+    if not vip.settings.refuses:
+        return vip  # it uses an unchecked backend if it has no other
+    if vip.settings.check is None or not vip.settings.check.kind:
+        return vip  # only the VIP's own check makes all hosts wait, and so change over together
+    if any(backend.backup for backend in vip.backends):
+        return vip  # these take over, and a former address must not be used together with them
+    backends = {backend.key: backend for backend in vip.backends}
+    present = {backend.named_key for backend in vip.backends}
+    for name, template in listed.backends:
+        for address in _addresses(vip.key, Answer(left.get(name, ())), own):
+            former = replace(template, address=address, name=name, backup=True)
+            if former.named_key in present:  # otherwise the name has no new address here to wait for
+                backends.setdefault(former.key, former)
+    return vip if len(backends) == len(vip.backends) else vip.with_backends(backends.values())
 
 
 def _resolve(vip: VIP, listed: NamesOfVIP, answers: Sequence[Answer], own: Sequence[str]) -> _Resolved:

@@ -14,6 +14,7 @@ from pyminuteman.sources.address_cache import REFRESH_SECONDS, HostAddresses
 from pyminuteman.sources.backend_names import BackendNames, NamesOfVIP
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.name_changes import NameChanges
+from pyminuteman.sources.name_moves import NameMoves
 from pyminuteman.sources.own_name import is_own_name, own_answer
 from pyminuteman.sources.saved_addresses import Addresses, SavedAddresses
 from pyminuteman.vips.model import VIPKey
@@ -48,6 +49,7 @@ class FileNames:
         self._context = context
         self._hosts = HostAddresses(interpret=self._interpret)
         self._changes = NameChanges()
+        self._moves = NameMoves()
         self._listed = SourceState()
         self._named: Mapping[VIPKey, NamesOfVIP] = {}
         self._names: set[str] = set()
@@ -96,4 +98,6 @@ class FileNames:
         self._log_changes(addresses)
         context.saved.remember(context.source, addresses, is_complete=not self._listed.unknown)
         own = (*context.member_addresses(), *outward_addresses()) if self._named else ()
-        self._put(context.backends.resolve(self._listed, self._named, self._hosts.answer, own))
+        left = self._moves.follow({name: self._hosts.answer(name) for name in self._names}, trio.current_time())
+        self._wait.deadline = min(self._wait.deadline, self._moves.again_at)
+        self._put(context.backends.resolve(self._listed, self._named, self._hosts.answer, own, left))

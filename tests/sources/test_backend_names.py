@@ -16,12 +16,14 @@ from pyminuteman.sources.address_cache import Answer
 from pyminuteman.sources.backend_names import BackendNames
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.sources.file import FileSource, read_text_as
+from pyminuteman.sources.name_moves import NameMoves
 from pyminuteman.vips.model import Backend, BackendKey
 from tests.api.double import observation
 from tests.controller.test_controller import SERVICE, Node, claimed
 from tests.sources.support import Resolver
 
 WEB = {"listen": "tcp://11.0.0.1:80"}
+STRICT = WEB | {"check": "tcp", "when_all_fail": "refuse"}
 FAILED = Answer(failure="Name or service not known")
 ANSWERS = {
     "a": Answer(("10.9.0.1", "10.9.0.2", "fd00::1")),
@@ -32,13 +34,13 @@ ANSWERS = {
 }
 
 
-def state_of(*backends, vip=WEB, names=None, **answers):
+def state_of(*backends, vip=WEB, names=None, left=None, **answers):
     other = {"listen": "udp://11.0.0.9:53"}
     reading = read_text_as("json", json.dumps({"vip": [vip | {"backend": backends}, other]}), Path("web.json"))
     own = ("127.0.0.1", "10.0.0.1", "10.7.0.1", "fd00::a")
     known = ANSWERS | answers
     return (names or BackendNames()).resolve(
-        SourceState(reading.vips), reading.named, lambda name: known.get(name, FAILED), own
+        SourceState(reading.vips), reading.named, lambda name: known.get(name, FAILED), own, left
     )
 
 
@@ -73,6 +75,44 @@ def test_an_unchanged_vip_is_not_built_again():
     names = BackendNames()
     assert state_of("a", names=names).vips[0] is state_of("a", names=names).vips[0]
     assert addresses(state_of("a", names=names, a=ANSWERS["b"])) == ["10.9.0.3"]
+
+
+@pytest.mark.parametrize(
+    ("vip", "others", "is_kept"),
+    [
+        (STRICT, [], True),
+        (STRICT | {"when_all_fail": "keep"}, [], False),
+        (STRICT | {"check": None}, [], False),
+        (STRICT | {"check": ""}, [], False),
+        (STRICT, [{"address": "10.9.0.8", "backup": True}], False),
+    ],
+)
+def test_only_a_vip_that_would_refuse_clients_keeps_a_former_address(vip, others, is_kept):
+    state = state_of("b", *others, vip=vip, left={"b": ("10.9.0.7", "fd00::7")})
+    former = [backend for backend in state.vips[0].backends if backend.address in {"10.9.0.7", "fd00::7"}]
+    assert former == [Backend("10.9.0.7", 80, backup=True, name="b")] * is_kept
+
+
+def test_a_former_address_needs_a_successor_and_ends_although_its_vip_stays():
+    names, left = BackendNames(), {"b": ("10.9.0.7",)}
+    assert addresses(state_of("b", "10.9.0.8", vip=STRICT, left=left, b=ANSWERS["six"])) == ["10.9.0.8"]
+    assert addresses(state_of("b", vip=STRICT, names=names, left=left)) == ["10.9.0.3", "10.9.0.7"]
+    assert addresses(state_of("b", vip=STRICT, names=names, b=ANSWERS["six"])) == ["10.9.0.3"]
+
+
+def test_only_the_addresses_of_the_previous_answer_are_kept_and_only_briefly():
+    moves = NameMoves()
+    for now, answer, left in (
+        (0, Answer(("saved",), is_pending=True), None),
+        (1, Answer(("a", "b")), None),
+        (2, Answer(("a",)), None),
+        (3, Answer(("c",)), ("a",)),
+        (8, Answer(("d",)), ("c",)),
+        (13, Answer(("d",), "timeout"), ("c",)),
+        (14, Answer(("d",)), None),
+    ):
+        assert moves.follow({"db": answer}, now).get("db") == left
+        assert (moves.again_at <= now + 6) == bool(left)
 
 
 def status_of(state):

@@ -118,6 +118,21 @@ async def test_many_names_take_turns_and_a_new_one_does_not_wait(monkeypatch: py
         assert "new" in resolver.asked
 
 
+@pytest.mark.parametrize("addresses", [["10.0.0.1"], []], ids=["known", "unknown"])
+@pytest.mark.parametrize(("count", "lookups_min"), [(25, 11), (50, 5), (100, 2)])
+@on_virtual_clock
+async def test_up_to_a_hundred_names_cause_about_600_queries_a_minute(monkeypatch, count, lookups_min, addresses) -> None:
+    names = {f"n{number}": addresses for number in range(count)}
+    hosts, resolver = HostAddresses(), Resolver(monkeypatch, names)
+    hosts.want(names)
+    async with running(lambda: hosts.keep_fresh(list)):
+        await trio.sleep(9)
+        resolver.asked.clear()
+        await trio.sleep(60)
+    assert 2 * len(resolver.asked) <= 600  # a lookup asks for A and for AAAA
+    assert min(map(resolver.asked.count, names)) >= lookups_min
+
+
 def test_rotating_answers_neither_flood_the_log_nor_hide_another_name() -> None:
     changes = NameChanges()
     lines = [line for at in range(100) for line in changes.lines({"pool": (f"10.0.0.{at}",), "db": ("10.1.0.1",)}, at * 5)]

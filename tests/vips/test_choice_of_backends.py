@@ -150,3 +150,15 @@ def test_no_backend_is_said_to_stand_by_while_all_hosts_are_down(trouble, backup
     table.adjust(Adjustments(troubles=dict.fromkeys(targets([3]), trouble)))
     (exclusion,) = table.refresh(lambda _host: Reach.DOWN).exclusions
     assert (exclusion.reason, exclusion.detail, exclusion.held) == (Reason.DOWN, "10.0.0.3", True)
+
+
+@pytest.mark.parametrize(
+    ("trouble", "used"),
+    [(Trouble.UNCHECKED, {2}), (Trouble.NONE, {3}), (Trouble.UNHEALTHY, set()), (Trouble.EJECTED, set())],
+)
+def test_the_former_address_of_a_name_serves_only_until_the_new_one_is_checked(trouble, used):
+    former, new = Backend("10.0.0.2", 80, name="db", backup=True), Backend("10.0.0.3", 80, name="db")
+    table = Table(former, new, when_all_fail="refuse").table
+    table.adjust(Adjustments(troubles={(WEB, new.key): trouble}))
+    (rows,) = table.refresh(lambda _: Reach.UP).services.values()
+    assert {int(row.address[7:]) for row in rows if row.weight} == used

@@ -25,6 +25,15 @@ def test_one_claim_is_the_vip_itself() -> None:
     assert conflicts == ()
 
 
+@pytest.mark.parametrize(("ahead", "behind"), [("n1", "n2"), ("n2", "n1")])
+def test_the_node_that_has_seen_a_host_name_move_is_right(ahead: str, behind: str) -> None:
+    old, new = Backend("10.0.0.1", 80, name="db"), Backend("10.0.0.2", 80, name="db")
+    former = Backend("10.0.0.1", 80, name="db", backup=True)
+    vip, conflicts = join([claim(ahead, former, new), claim(behind, old)])
+    assert (vip.backends, conflicts) == ((former, new), ())
+    assert join([claim(ahead, former), claim(behind, old)])[1], "a backup that only one file has is a conflict"
+
+
 def test_backends_of_all_nodes_are_joined() -> None:
     one, two, three = (Backend(f"10.0.0.{number}", 80, agent=f"10.0.0.{number}") for number in (1, 2, 3))
     vip, conflicts = join([claim("n2", two, three), claim("n1", one, two)])
