@@ -220,9 +220,9 @@ def result_of(node, value=b""):
     return key_of_result(PAIR), node, value
 
 
-def verdict_after(judge, *entries, live=(A, B), own=None):
+def verdict_after(judge, *entries, live=(A, B), own=None, now=0.0):
     judge.read(entries)
-    judge.verdicts.decide({PAIR: own} if own else {}, Nodes(live=dict.fromkeys(live, (DB.agent,))), 0.0)
+    judge.verdicts.decide({PAIR: own} if own else {}, Nodes(live=dict.fromkeys(live, (DB.agent,))), now)
     return judge.verdicts.current[PAIR].verdict
 
 
@@ -242,7 +242,9 @@ def test_a_node_that_objects_to_the_pass_of_the_backends_host_goes_on_checking_a
     assert (judge.verdicts.delegated, judge.verdicts.again_at) == (set(), 1.0)
     assert key_of_result(PAIR, OBJECTION) in judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ())
     assert judge.verdicts.entries_of_vips({}, {PRIMARY}) == {}, "without its source, it could never lift the objection"
-    verdict_after(judge, result_of(A, b"503"), objection_of(ME), own=FAILS)
+    verdict_after(judge, result_of(A, b"503"), objection_of(ME), own=FAILS, now=1.0)
+    assert judge.verdicts.delegated == set(), "other nodes may not have heard of that failure yet"
+    verdict_after(judge, result_of(A, b"503"), objection_of(ME), own=FAILS, now=6.0)
     assert judge.verdicts.delegated == {PAIR}
 
 

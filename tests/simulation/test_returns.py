@@ -61,7 +61,13 @@ def keeps(database: Database, servers: list[str], seconds: float) -> None:
         assert used_by(database, "app") == servers, "\n".join(database.world.story.last())
 
 
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 80))])
+OUT_OF_ORDER = (175, 263, 326, 343)
+"""In these, a host hears from two nodes in the order that could admit the old primary for a moment."""
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in (*range(6, 76), *OUT_OF_ORDER))]
+)
 def test_a_host_that_stayed_keeps_to_the_primary(seed: int) -> None:
     holds(run_seed(seed))
 

@@ -10,6 +10,7 @@ node whose own check has the backend out goes on checking, and objects until one
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
@@ -19,6 +20,8 @@ REVIEW_SECONDS: Final = 1.0
 """A check that fails again is no news, so nothing else would cause the next decision."""
 _PATIENCE_SECONDS: Final = 10.0
 """A daemon that starts has replaced its stored results by then."""
+_SPREAD_SECONDS: Final = 5.0
+"""By then all nodes have heard that a pass has ended. Before that, some may hear of the end of an objection first."""
 
 
 class Objection(NamedTuple):
@@ -28,11 +31,13 @@ class Objection(NamedTuple):
         stands: Whether it is in effect. One that has given way is kept, so that it does not begin anew.
         trusted: The live nodes whose pass ends it.
         disputed_since: Since when it stands against a pass; None if it does not.
+        disputed_until: Until when some nodes may have that pass.
     """
 
     stands: bool = True
     trusted: frozenset[str] = frozenset()
     disputed_since: float | None = None
+    disputed_until: float = -inf
 
     def follow(self, own: Health | None, *, live: set[str], passing: set[str], fall_seconds: float, now: float) -> Objection:
         """The objection as it is now.
@@ -46,14 +51,14 @@ class Objection(NamedTuple):
         """
         trusted = self.trusted.intersection(live).union(live - passing)
         if not passing:
-            return Objection(trusted=trusted)
+            return Objection(trusted=trusted, disputed_until=self.disputed_until)
         if not trusted.isdisjoint(passing):
             return Objection(stands=False, trusted=trusted)
         since = now if self.disputed_since is None else self.disputed_since
         # If the backend has just stopped passing, the other node's check needs its time to find that too.
         if _failing_seconds(own, since, now) >= max(_PATIENCE_SECONDS, fall_seconds):
             return Objection(stands=False, trusted=trusted.union(passing))
-        return Objection(trusted=trusted, disputed_since=since)
+        return Objection(trusted=trusted, disputed_since=since, disputed_until=now + _SPREAD_SECONDS)
 
 
 def has_cause(own: Health | None, *, is_published: bool, fails_closed: bool) -> bool:
