@@ -143,7 +143,8 @@ class LocalStall:
 class EpochTaken:
     """This node has taken a new epoch, which the driver persists.
 
-    Another process has used our id, our address has changed, or the clock was set before we had joined.
+    Another process has used our id, our address has changed, the clock was set before we had joined, or the machine was rolled
+    back to a snapshot.
     """
 
     epoch: int
