@@ -47,6 +47,7 @@ class Report(NamedTuple):
 
 
 def read_report(message: Message) -> Report | None:
+    """The report in a message; None for any other message."""
     if type(message) is not Unicast or message.topic != TOPIC:
         return None
     if len(message.payload) < _REPORT.size:  # a later release may add fields at the end

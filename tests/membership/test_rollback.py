@@ -1,4 +1,4 @@
-"""A node that was rolled back rejoins and its writes count. A pause or a replay renews nothing.
+"""A node that was rolled back rejoins and its writes count. Silence or a replay renews nothing.
 
 The snapshot in these tests is taken as the process starts. So a rollback is a second process with the same id, clock and random
 bytes, which gives it the same epoch, boot id and counters.
@@ -404,7 +404,7 @@ async def test_replays_renew_nothing_and_cause_no_flood_even_if_they_are_reports
 
 @pytest.mark.parametrize("seconds", [0.5, 5, 200])
 @on_virtual_clock
-async def test_a_pause_renews_nothing_even_if_old_datagrams_arrive_after_it(
+async def test_a_node_that_was_only_silent_renews_nothing_even_if_old_datagrams_arrive_after_it(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, seconds: float
 ) -> None:
     network = Recorder()
