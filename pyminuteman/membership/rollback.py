@@ -94,7 +94,7 @@ class Rollbacks:
             return None
         for message in received.messages:
             report = read_report(message)
-            if report is not None and self._ring.is_rolled_back(report.seen):
+            if report is not None and self._ring.is_rolled_back(*report.seen):
                 return report
         return None
 

@@ -67,9 +67,9 @@ def test_a_rollback_is_proved_even_after_the_counter_has_caught_up(ring: Make, l
     for _ in range(since):
         peer.open(after.seal(b"after the rollback"))
     (seen,) = peer.take_behind()
-    assert after.is_rolled_back(seen)
-    assert not before.is_rolled_back(seen)
-    assert not ring().is_rolled_back(seen), "it names another process"
+    assert after.is_rolled_back(*seen)
+    assert not before.is_rolled_back(*seen)
+    assert not ring().is_rolled_back(*seen), "it names another process"
     assert peer.take_behind() == []
 
 
@@ -78,7 +78,7 @@ def test_a_repeated_counter_is_noted_although_it_had_gone_to_another_peer(ring: 
     before.seal(b"to another peer")
     peer.open(before.seal(b"to this peer"))
     assert peer.open(after.seal(b"after the rollback"))
-    assert [after.is_rolled_back(seen) for seen in peer.take_behind()] == [True]
+    assert [after.is_rolled_back(*seen) for seen in peer.take_behind()] == [True]
 
 
 @pytest.mark.parametrize("since", [0, WINDOW - 1, WINDOW, 3 * WINDOW])
@@ -90,7 +90,7 @@ def test_late_and_replayed_datagrams_prove_nothing(ring: Make, since: int) -> No
     peer.open(second)
     for datagram in (first, first, second):
         peer.open(datagram)
-        assert [sender.is_rolled_back(seen) for seen in peer.take_behind()] == [False]
+        assert [sender.is_rolled_back(*seen) for seen in peer.take_behind()] == [False]
 
 
 def test_few_senders_are_noted_at_a_time_and_the_others_later(ring: Make) -> None:
@@ -121,7 +121,7 @@ def test_a_renewed_ring_is_heard_again_and_still_refuses_replays(ring: Make) -> 
         assert opened.boot == after.boot != BOOT
     assert after.open(datagram) is None
     assert after.open_hello(hello) is None
-    assert not after.is_rolled_back(seen), "one rollback renews once"
+    assert not after.is_rolled_back(*seen), "one rollback renews once"
 
 
 # -- the rules ---------------------------------------------------------------------------------------------------------
