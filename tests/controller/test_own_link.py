@@ -221,6 +221,7 @@ def test_a_gateway_is_found_when_its_route_returns() -> None:
         pytest.param({1: 1}, replace(PASSES, since=95, failure=FAILED), 90, True, id="promoted"),
         pytest.param({1: 1}, replace(PASSES, since=80, failure=FAILED), 90, False, id="both were in use"),
         pytest.param({1: 1}, replace(PASSES, since=95, failure=FAILED, healthy=False), 90, False, id="not promoted"),
+        pytest.param({1: 1}, replace(PASSES, failure=FAILED, healthy=False, passed_at=95), 90, True, id="promoted, and rising"),
         pytest.param({1: 1}, replace(PASSES, since=95), None, True, id="promoted while no daemon ran"),
         pytest.param({1: 1, 100: 1}, replace(PASSES, since=95), None, False, id="both were in use before a restart"),
     ],

@@ -136,6 +136,27 @@ def test_what_a_host_found_alone_cuts_nothing_elsewhere_but_a_real_failover_is_f
         holds(run(replace(ONLY_CHECKER, kind=kind, fails_over=True, falls_silent=falls_silent)))
 
 
+@pytest.mark.parametrize("seconds", [14, 30], ids=["the new primary still rises", "it has risen"])
+def test_a_node_that_is_alone_because_the_only_other_one_is_away_tells_it_of_a_failover_at_once(seconds: float) -> None:
+    slow = replace(TEN_SECONDS, rise=40)
+    database = serving(replace(ONLY_CHECKER, nodes=("app", "web"), away=("app", "old"), kind="cable", policy=slow))
+    database.leave()
+    database.promote()
+    database.world.run(seconds=seconds)
+    database.come_back()
+    database.world.run(seconds=3)
+    assert "old" not in used_by(database, "app")
+
+
+def test_a_host_with_the_file_that_lost_its_own_cable_uses_the_primary_again_without_a_rise() -> None:
+    database = serving(replace(OLD_PRIMARY, files=OLD_PRIMARY.nodes, away=("app",)))
+    database.leave()
+    database.world.run(seconds=20)
+    database.come_back()
+    database.wait_for("old", 4)
+    assert not database.checker.findings
+
+
 @pytest.mark.parametrize("kind", OF_MACHINES)
 def test_a_pair_of_hosts_fails_over_and_stays_so(kind: str) -> None:
     pair = replace(OLD_PRIMARY, nodes=("old", "new"), kind=kind)

@@ -6,6 +6,8 @@ node whose own check has the backend out goes on checking, and objects until one
 1. Its own check passes ``rise`` times.
 2. It sees a live node go from no pass to a pass, which has taken ``rise`` checks there.
 3. Its own check goes on failing for so long, beside a live node's pass, that it evidently cannot reach the check's port.
+
+A node that heard nobody at all while its check failed does not object, because it was itself the one that was away.
 """
 
 from __future__ import annotations
