@@ -99,3 +99,12 @@ async def test_a_long_rise_does_not_keep_the_former_address_for_long(tmp_path, r
         seen = await watch(cluster, 30)
         assert phases(seen) == [{5}, set(), {6}]
         assert seen.index(set()) * STEP_SECONDS < 12
+
+
+@on_virtual_clock
+async def test_the_former_address_loses_its_connections_as_soon_as_the_new_one_is_in_use(tmp_path, resolver) -> None:
+    async with serving(tmp_path) as cluster:
+        resolver.names["db"] = ["10.0.0.6"]
+        await until_async(lambda: in_use(cluster) == [{6}, {6}], seconds=7)
+        await trio.sleep(1)
+        assert [set(node.kernel.weights()) for node in cluster.nodes] == [{6}, {6}]
