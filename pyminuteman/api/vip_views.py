@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, NamedTuple
+from dataclasses import replace
+from typing import Annotated, Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import format_endpoint
@@ -27,6 +28,8 @@ from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 from pyminuteman.vips.shown import shown_settings
 from pyminuteman.vips.slow_start import full_weight, kernel_scheduler
+
+_HELD_BACK: Final = "its removal is held back"
 
 
 def backends_view(
@@ -167,8 +170,13 @@ class _ViewBuilder:
         all_fail = any(failure.reason is Reason.UNHEALTHY for failure in resolution.failed_open)
         kernel = _Kernel(services, rows, connections, all_fail, dict(resolution.slow_starts))
         partly_listed = self.partly_listed(self.claims.get(vip, ()))
+        held = self.observation.desired.held_back.get(vip)
+        held_back = set() if held is None else held.keys
         for backend in resolution.vip.backends:
-            yield self.backend(vip, backend, excluded.get(backend.key), kernel, partly_listed.get(backend.key, []))
+            view = self.backend(vip, backend, excluded.get(backend.key), kernel, partly_listed.get(backend.key, []))
+            if backend.key in held_back:
+                view = replace(view, detail="; ".join(filter(None, (view.detail, _HELD_BACK))))
+            yield view
 
     def backend(
         self,

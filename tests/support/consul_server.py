@@ -7,7 +7,7 @@ import json
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -51,6 +51,12 @@ class Consul:
 
 @pytest.fixture
 def real_consul(tmp_path: Path) -> Iterator[Consul]:
+    with running_consul(tmp_path) as consul:
+        yield consul
+
+
+@contextmanager
+def running_consul(tmp_path: Path) -> Iterator[Consul]:
     """Everything is allowed, unless a token's policy denies it."""
     if not PROGRAM.exists():
         pytest.skip(f"there is no {PROGRAM}: tools/fetch_consul.sh fetches it, or says why it cannot")

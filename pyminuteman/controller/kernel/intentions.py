@@ -70,7 +70,7 @@ def listed_backends(state: DesiredState) -> dict[ServiceKey, int]:
     """To how many backends the sources give a weight. Unlike the kernel's rows, this is the same on every host."""
     return {
         service.key: sum(backend.weight > 0 for backend in resolution.vip.backends)
-        for resolution in state.resolutions.values()
+        for resolution in state.without_held().resolutions.values()
         for service, _ in resolution.services
     }
 

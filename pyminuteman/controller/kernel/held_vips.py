@@ -1,0 +1,100 @@
+"""Hands the destinations whose removal is held back to the desired table, which then gives them their weights. Pure.
+
+1. After a sync, :attr:`HeldVIPs.vips` has those destinations as backends of their VIPs. The caller passes that to
+   :meth:`~pyminuteman.vips.desired.DesiredTable.hold`, and later states have them like any other backend.
+2. While a service's loss is held back, its held destinations get the weights of such a state.
+3. They count as a loss whatever their weight is. Otherwise a server's restart would remove it for as long as a registry fails.
+4. A service whose VIP has been in no state since the start stays as the kernel has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from itertools import chain
+
+from pyminuteman.controller.kernel.held_back import Losses, packed_endpoint
+from pyminuteman.ipvs import ServiceKey, Snapshot
+from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, Entry, destination_rows
+from pyminuteman.ipvs.snapshot import pack_service
+from pyminuteman.ipvs.weight_zero import service_to_hold
+from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, VIPKey
+from pyminuteman.vips.resolution import Resolution
+
+
+class HeldVIPs:
+    """The held destinations of one table. Use it in the thread that programs the table."""
+
+    def __init__(self) -> None:
+        self.vips: Mapping[VIPKey, VIP] = {}
+        self._state = DesiredState()
+        self._synced: Mapping[VIPKey, Resolution] = {}
+        """The resolutions of the last sync, which still have the backends that the next one may hold back."""
+        self._by_service: dict[bytes, VIP] = {}
+        self._steered: dict[bytes, tuple[frozenset[bytes], Entry]] = {}
+        """By packed service: the packed keys of the held destinations that the state knows, and the state's entry."""
+
+    def expect(self, state: DesiredState) -> None:
+        """Prepare a sync to this state."""
+        self._state, self._steered = state, {}
+        for key, held in state.held_back.items():
+            places = (place for backend in held.backends for place in (backend.key, backend.local) if place is not None)
+            packed = frozenset(map(packed_endpoint, places))
+            for service, rows in state.resolutions[key].services:
+                self._steered[service.key.packed] = packed, pack_service(service, rows)
+
+    def unsteered(self, current: Snapshot, losses: Losses) -> Snapshot:
+        """The kernel's table, with the weights that held destinations had when their removal was held back (rule 3)."""
+        services = self._steered.keys() & losses.spared.keys() & current.entries.keys()
+        if not services:
+            return current
+        entries = {one: _with_rows(current.entries[one], self._steered[one][0], losses.spared[one]) for one in services}
+        return Snapshot({**current.entries, **entries})
+
+    def steered(self, losses: Losses) -> dict[bytes, Entry]:
+        """The entries that the services with a held loss get (rule 2)."""
+        entries = dict(losses.spared)
+        for service in self._steered.keys() & entries.keys():
+            entries[service] = service_to_hold(_with_rows(entries[service], *self._steered[service]))
+        return entries
+
+    def follow(self, losses: Losses) -> None:
+        """Take the outcome of the sync (rule 1)."""
+        synced, self._synced = self._synced, self._state.resolutions
+        known, self._by_service = self._by_service, {}
+        candidates: dict[bytes, list[VIP]] = {service: [] for service in losses.spared}
+        for resolution in chain(self._synced.values(), synced.values()) if candidates else ():
+            for service, _ in resolution.services:
+                candidates.get(service.key.packed, []).append(resolution.vip)
+        vips: dict[VIPKey, VIP] = {}
+        for packed, versions in candidates.items():
+            if packed in known:
+                versions.append(known[packed])
+            if not versions:
+                continue  # rule 4
+            vip = self._by_service[packed] = versions[0].with_backends(_held_backends(packed, losses, versions))
+            of_other_services = vips[vip.key].backends if vip.key in vips else ()
+            vips[vip.key] = vip.with_backends({one.key: one for one in (*of_other_services, *vip.backends)}.values())
+        self.vips = vips
+
+
+def _held_backends(packed: bytes, losses: Losses, versions: list[VIP]) -> list[Backend]:
+    """The held destinations of a service, each as the last of these versions of its VIP has it, or else as the kernel does."""
+    key, asked = ServiceKey.from_packed(packed), losses.asked[packed]
+    wanted = set() if asked is None else {row.key for row in Snapshot({packed: asked}).destinations(key) if row.weight}
+    backends = chain.from_iterable(vip.backends for vip in versions)
+    by_place = {place: backend for backend in backends for place in (backend.key, backend.local)}
+    held = {}
+    for row in Snapshot({packed: losses.spared[packed]}).destinations(key):
+        if row.weight and row.key not in wanted:
+            backend = by_place.get(BackendKey(row.address, row.port)) or Backend(row.address, row.port, 0)
+            held[backend.key] = replace(backend, weight=backend.weight or min(row.weight, WEIGHT_MAX), is_halted=False)
+    return list(held.values())
+
+
+def _with_rows(entry: Entry, keys: frozenset[bytes], other: Entry) -> Entry:
+    """An entry in which the destinations with these keys are those of another one."""
+    rows = [row for row in destination_rows(entry[1]) if row[:DESTINATION_KEY_SIZE] not in keys]
+    rows += (row for row in destination_rows(other[1]) if row[:DESTINATION_KEY_SIZE] in keys)
+    return entry[0], b"".join(sorted(rows))
