@@ -35,7 +35,7 @@ AGENT = """
 mkdir -p /srv/agent /srv/merp
 cp {state} /srv/agent/state
 echo hello from merp > /srv/merp/index.html
-python3 -m http.server --bind 127.0.0.1 --directory /srv/agent 5051 > /dev/null 2>&1 &
+python3 -m http.server --bind {address} --directory /srv/agent 5051 > /dev/null 2>&1 &
 python3 -m http.server --bind {address} --directory /srv/merp 12049 > /dev/null 2>&1 &
 """
 RECORDING = ROOT / "tests/data/minuteman/named-base-vips.json"

@@ -17,8 +17,9 @@ import trio
 from pyminuteman.http_client import HttpOptions, without_secrets
 from pyminuteman.sources.base import LatestState, SourceProblem, SourceState, feeding
 from pyminuteman.sources.mesos.outage import OutageStatus, check_agent, check_times
+from pyminuteman.sources.mesos.roster import Roster
 from pyminuteman.sources.mesos.servers import Servers
-from pyminuteman.sources.mesos.tasks import Task, TaskMemory
+from pyminuteman.sources.mesos.tasks import Task, TaskMemory, TaskPhase
 from pyminuteman.sources.mesos.vips import vips_of
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.model import VIPSettings
@@ -97,6 +98,7 @@ class TaskSource(ABC, Generic[OptionsT]):
         self.name = f"{self._kind}:{','.join(map(without_secrets, options.urls))}"
         self.status = OutageStatus()
         self.memory = TaskMemory()
+        self.roster = Roster()
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._warned: frozenset[SourceProblem] = frozenset()
 
@@ -110,7 +112,8 @@ class TaskSource(ABC, Generic[OptionsT]):
         options = self.options
         tasks = [task for task in tasks if options.agent in {"", task.agent}]
         result = await trio.to_thread.run_sync(partial(vips_of, tasks, ipv6=options.ipv6, settings=options.settings))
-        self.status.counters.update(tasks=len(tasks), warnings=len(result.warnings))
+        count = sum(task.phase is not TaskPhase.LEAVING for task in tasks)
+        self.status.counters.update(tasks=count, warnings=len(result.warnings))
         for warning in result.warnings:
             if warning not in self._warned:
                 _log.warning("%s: %s", self.name, warning)

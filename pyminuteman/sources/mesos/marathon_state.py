@@ -13,6 +13,7 @@ Source: Marathon's REST API (``/v2/apps``) and its documents "Ports" and "Networ
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -169,6 +170,15 @@ class MarathonState:
     def __len__(self) -> int:
         """The number of tasks, including those whose agent is unresolved."""
         return len(self._tasks)
+
+
+def status_update(data: str, framework: str) -> tuple[TaskKey, TaskPhase]:
+    """Parse the data of a ``status_update_event`` ("Event Bus"). Invalid data names no task."""
+    try:
+        event = table(json.loads(data))
+    except (ValueError, RecursionError):
+        event = {}
+    return TaskKey(framework, text(event.get("taskId"))), task_phase(event.get("taskStatus"))
 
 
 def _healthy(task: Mapping[str, Any], checks: int) -> bool | None:

@@ -51,12 +51,18 @@ def check_agent(text: str) -> str:
 
 @dataclass(slots=True)
 class OutageStatus(SourceStatus):
-    """A source status that also tracks withdrawal."""
+    """A source status that also tracks withdrawal, and what the source waits for."""
 
     withdrawn: str = ""
     """The withdrawal message; empty unless withdrawn."""
     heard_at: float | None = None
     """Time of the server's last valid message, even if it produced no state; None for never."""
+    awaited: str = ""
+    """What the source waits for although its server answers; empty for nothing."""
+
+    def wait_for(self, awaited: str) -> None:
+        self.awaited = awaited
+        self.reason = f"{self.withdrawn}{awaited}"
 
     def heard(self, now: float) -> None:
         self.heard_at = now
@@ -65,6 +71,7 @@ class OutageStatus(SourceStatus):
         SourceStatus.good(self, now)
         self.heard_at = now
         self.withdrawn = ""
+        self.reason = self.awaited
 
     def failed(self, now: float, reason: str) -> None:
         SourceStatus.failed(self, now, f"{self.withdrawn}{reason}")
