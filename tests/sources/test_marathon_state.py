@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.mesos import marathon_state
-from pyminuteman.sources.mesos.marathon_state import MarathonState
+from pyminuteman.sources.mesos.marathon_state import MarathonState, status_update
 from pyminuteman.sources.mesos.tasks import Task, TaskKey, TaskMemory, TaskPhase
 from pyminuteman.sources.mesos.vips import TaskVIPs, vips_of
 from pyminuteman.vips.model import VIPKey, VIPName
@@ -407,3 +407,9 @@ def test_a_corrupt_response_raises_or_is_partly_skipped(data: st.DataObject) -> 
         assert str(error)  # noqa: PT017 - most do no harm
     else:
         vips_of(state.tasks(dict.fromkeys(state.unresolved, AGENT)))
+
+
+def test_a_status_event_names_its_task_and_phase() -> None:
+    assert status_update('{"taskId": "t", "taskStatus": "TASK_KILLED"}', "m") == (TaskKey("m", "t"), TaskPhase.ENDED)
+    for invalid in ("{", "[]", "[" * 100_000):
+        assert status_update(invalid, "m") == (TaskKey("m", ""), TaskPhase.PREPARING)

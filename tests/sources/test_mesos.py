@@ -43,6 +43,11 @@ def keys(state: SourceState) -> list[str]:
     return [str(vip.key) for vip in state.vips]
 
 
+def backends(state: SourceState) -> list[tuple[int, bool]]:
+    """The weight of each backend, and whether it is halted."""
+    return [(backend.weight, backend.is_halted) for vip in state.vips for backend in vip.backends]
+
+
 def running(name: str, **changes: Any) -> dict[str, Any]:
     """``/state`` of an agent with one task."""
     state = copy.deepcopy(NAMED)
@@ -68,8 +73,7 @@ async def test_the_state_of_the_local_agent_is_polled_and_told_when_it_changes()
             double.state = running("other:5001")
             assert keys(await following()) == ["tcp://other@marathon:5001"]
             double.state = running("other:5001", state="TASK_KILLING")
-            (vip,) = (await following()).vips
-            assert [backend.weight for backend in vip.backends] == [0]
+            assert backends(await following()) == [(0, True)]
             double.state = running("other:5001", state="TASK_KILLED")
             assert (await following()).vips == ()
         assert {(request.method, request.target) for request in double.requests} == {("GET", "/state")}
@@ -114,6 +118,7 @@ async def test_an_unregistered_agent_yields_no_state() -> None:
             assert keys(await following()) == ["tcp://merp@marathon:5000"]
             double.state = running("merp:5000") | {"id": "", "frameworks": []}
             await until_async(lambda: source.status.counters.get("unregistered", 0) > 2, "an agent without id")
+            assert source.status.reason.startswith("waiting for the agent to register")
             double.state = running("other:1")
             assert keys(await following()) == ["tcp://other@marathon:1"]
 
@@ -134,6 +139,21 @@ async def test_the_name_of_an_agent_is_looked_up() -> None:
     async with open_mesos_double(double), states_of(MesosSource(options(double.url))) as following:
         (vip,) = (await following()).vips
         assert [backend.agent for backend in vip.backends] == ["127.0.0.1"]
+
+
+@pytest.mark.parametrize(("refusal", "address"), [(0, "10.0.0.243"), (403, "127.0.0.1"), (500, "10.0.0.243")])
+async def test_the_operator_api_of_an_agent_gets_its_address_from_its_state(refusal: int, address: str) -> None:
+    double = MesosDouble()
+    double.state, double.get_state = NAMED, copy.deepcopy(AGENT_STATE)
+    info = double.get_state["get_state"].pop("get_agents")["agents"][0]["agent_info"]
+    double.get_agent = {"type": "GET_AGENT", "get_agent": {"agent_info": info | {"hostname": "localhost"}}}
+    double.faults.extend([Fault(), Fault(), Fault(status=refusal)])
+    async with open_mesos_double(double):
+        source = MesosSource(options(double.url, mode=MesosMode.OPERATOR))
+        async with states_of(source) as following:
+            assert {backend.agent for vip in (await following()).vips for backend in vip.backends} == {address}
+            await until_async(lambda: source.status.counters["fetches"] > 4, "more polls")
+        assert sum(request.target == "/state" for request in double.requests) == 1 + (refusal == 500)
 
 
 async def test_the_token_is_read_from_its_file_at_each_request(tmp_path: Path) -> None:
@@ -320,24 +340,21 @@ async def test_a_master_that_fails_gives_way_to_the_next() -> None:
 
 
 @pytest.mark.parametrize("mode", [MesosMode.STATE, MesosMode.OPERATOR])
-async def test_a_master_that_is_polled_is_not_believed_before_its_agents_are_back_either(mode: MesosMode) -> None:
+async def test_a_polled_leader_keeps_the_tasks_of_a_missing_agent_and_says_so(mode: MesosMode) -> None:
     double = MesosDouble()
     double.state, double.get_state = OVERLAY, AGENT_STATE
     async with open_mesos_double(double):
-        source = MesosSource(options(double.url, mode=mode, agents_seconds=3600.0, tasks_seconds=0.05))
-        async with source.states() as states:
-            with trio.fail_after(SOON):
-                told = len((await anext(states)).vips)
-            assert told in {1, 5}
-            remembered = {"id": {"value": "S9"}, "hostname": "10.0.0.9"}
-            double.state = OVERLAY | {"frameworks": [], "slaves": [], "recovered_slaves": [{"id": "S9"}]}
-            double.get_state = {"type": "GET_STATE", "get_state": {"get_agents": {"recovered_agents": [remembered]}}}
+        source = MesosSource(options(double.url, mode=mode))
+        async with states_of(source) as following:
+            assert (await following()).vips
+            double.state = OVERLAY | {"frameworks": [], "slaves": [], "recovered_slaves": OVERLAY["slaves"]}
+            infos = [row["agent_info"] for row in AGENT_STATE["get_state"]["get_agents"]["agents"]]
+            double.get_state = {"type": "GET_STATE", "get_state": {"get_agents": {"recovered_agents": infos}}}
             await until_async(lambda: source.status.counters.get("recovering", 0) > 5, "polls of a new leader")
-            double.state = OVERLAY | {"frameworks": []}
-            double.get_state = {"type": "GET_STATE", "get_state": {"get_agents": {}}}
-            with trio.fail_after(SOON):
-                assert await anext(states) == SourceState()  # that is what it knows, now that all are back
-            assert source.status.failures == 0
+            assert source.status.reason.startswith("waiting up to 600 s for agent ")
+            double.state, double.get_state = OVERLAY, AGENT_STATE
+            await until_async(lambda: not source.status.reason, "the agents' return")
+            assert (source.status.counters["states"], source.status.failures) == (1, 0)
 
 
 async def test_a_master_that_is_polled_waits_for_its_agents_no_longer_than_their_time(steady_clock: SteadyClock) -> None:
@@ -345,9 +362,10 @@ async def test_a_master_that_is_polled_waits_for_its_agents_no_longer_than_their
     double = MesosDouble()
     double.state = OVERLAY | {"recovered_slaves": [{"id": "S9"}]}
     async with open_mesos_double(double):
-        source = MesosSource(options(double.url, agents_seconds=0.1, tasks_seconds=0.05))
+        source = MesosSource(options(double.url, agents_seconds=0.1, tasks_seconds=3600.0))
         async with states_of(source) as following:
-            assert len((await following()).vips) == 1
+            state = await following()
+            assert (len(state.vips), state.unknown) == (1, frozenset())
             assert source.status.counters["recovering"] > 0
             double.state = OVERLAY | {"recovered_slaves": [{"id": "S9"}], "frameworks": []}
             assert await following() == SourceState()
@@ -412,7 +430,7 @@ async def test_stream_events_are_applied_regardless_of_chunking(piece: int) -> N
             ended = copy.deepcopy(RECOVERY[-1])
             ended["task_updated"]["state"] = "TASK_KILLED"
             await double.tell({"type": "HEARTBEAT"}, {"type": "SOMETHING_NEW", "something_new": {}}, ended)
-            assert (await following()).vips == ()
+            assert backends(await following()) == [(0, True)]
         assert source.status.counters["streams"] == 1
         assert source.status.counters["odd"] == 1
     (request,) = double.requests
@@ -420,7 +438,7 @@ async def test_stream_events_are_applied_regardless_of_chunking(piece: int) -> N
     assert request.headers["accept"] == "application/json"
 
 
-async def test_nothing_is_published_before_agents_reregister(steady_clock: SteadyClock) -> None:
+async def test_the_first_state_waits_for_agents_to_reregister(steady_clock: SteadyClock) -> None:
     del steady_clock
     double = MesosDouble.master(RECOVERY[:2])
     async with open_mesos_double(double):
@@ -429,7 +447,7 @@ async def test_nothing_is_published_before_agents_reregister(steady_clock: Stead
             await until_async(lambda: source.status.reason, "a reason to wait")
             with trio.move_on_after(0.3):
                 pytest.fail(f"{await anext(states)} was told too early")
-            assert source.status.reason == "waiting for agents to come back"
+            assert source.status.reason == "waiting up to 3600 s for agent 172.17.0.4 to register"
             await double.tell(*RECOVERY[2:])
             with trio.fail_after(SOON):
                 assert keys(await anext(states)) == [str(WEB)]
@@ -585,8 +603,7 @@ async def test_the_next_master_is_asked_when_the_leader_dies_and_its_redirects_a
                     pass
             one.leader, other.leader = other.url.removeprefix("http:"), ""
             await one.tell_bytes(None)
-            with trio.fail_after(SOON):
-                assert (await anext(states)).vips == ()
+            await until_async(lambda: source.status.counters["streams"] == 2, "the other master's stream")
             assert other.subscribers == 1
 
 

@@ -256,7 +256,7 @@ def test_a_backend_lives_and_ends_with_its_task(changes: dict[str, Any], weight:
     task = replace(task, addresses=("9.0.1.29",), ports=(replace(port, port=80, host_port=12049),), **changes)
     found = vips_of([task]).vips
     key = VIPKey.tcp(VIPName("merp", "marathon"), 5000)
-    expected = Backend("10.0.0.243", 12049, weight or 0, "10.0.0.243", BackendKey("9.0.1.29", 80))
+    expected = Backend("10.0.0.243", 12049, weight or 0, "10.0.0.243", BackendKey("9.0.1.29", 80), is_halted=not weight)
     assert found == (() if weight is None else (VIP(key, (expected,), principal="marathon"),))
 
 

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.mesos import state as mesos_state
-from pyminuteman.sources.mesos.state import MesosState, Readiness
+from pyminuteman.sources.mesos.state import MesosState
 from pyminuteman.sources.mesos.tasks import TaskMemory, TaskPhase
 from pyminuteman.sources.mesos.vips import vips_of
 
@@ -224,52 +224,13 @@ def test_heartbeats_and_what_is_not_known_change_nothing() -> None:
 
 
 def test_agents_that_a_master_remembers_are_waited_for_until_they_come_or_are_given_up() -> None:
-    remembered = [{"id": {"value": f"S{number}"}, "hostname": "10.0.0.1"} for number in range(2)]
-    state = stream(get_agents={"recovered_agents": remembered})
-    assert state.recovering == {"S0", "S1"}
+    remembered = [{"id": {"value": f"S{number}"}, "hostname": f"10.0.0.{number + 1}"} for number in range(2)]
+    state = stream(get_agents={"recovered_agents": [*remembered, {}]})
+    assert state.recovering == {"S0": "10.0.0.1", "S1": "10.0.0.2"}
     state.apply(event("AGENT_ADDED", agent=agent(0)))
-    assert state.recovering == {"S1"}
+    assert state.recovering == {"S1": "10.0.0.2"}
     state.apply(event("AGENT_REMOVED", agent_id={"value": "S1"}))
-    assert state.recovering == set()
-
-
-# -- when it is enough -------------------------------------------------------------------------------------------------
-
-
-def readiness(*, recovering: bool) -> Readiness:
-    return Readiness(100.0, recovering=recovering, agents_seconds=600.0, tasks_seconds=10.0)
-
-
-def test_a_leader_of_long_standing_is_believed_at_once() -> None:
-    ready = readiness(recovering=False)
-    assert ready.check(100.0, recovering=False, waiting=False)
-    assert (ready.due, str(ready)) == (float("inf"), "ready")
-    assert ready.check(101.0, recovering=True, waiting=True)  # it stays so
-
-
-def test_parked_tasks_are_waited_for_ten_seconds() -> None:
-    ready = readiness(recovering=False)
-    assert not ready.check(100.0, recovering=False, waiting=True)
-    assert (ready.due, str(ready)) == (110.0, "waiting for tasks")
-    assert ready.check(105.0, recovering=False, waiting=False)
-    assert readiness(recovering=False).check(110.0, recovering=False, waiting=True)
-
-
-def test_after_a_recovery_tasks_have_ten_seconds_from_the_last_agent() -> None:
-    ready = readiness(recovering=True)
-    assert not ready.check(100.0, recovering=True, waiting=False)
-    assert (ready.due, str(ready)) == (700.0, "waiting for agents to come back")
-    assert not ready.check(300.0, recovering=False, waiting=False)
-    assert ready.due == 310.0
-    assert not ready.check(309.0, recovering=False, waiting=False)
-    assert ready.check(310.0, recovering=False, waiting=True)
-
-
-def test_agents_that_stay_away_are_waited_for_ten_minutes() -> None:
-    ready = readiness(recovering=True)
-    assert not ready.check(699.0, recovering=True, waiting=False)
-    assert not ready.check(700.0, recovering=True, waiting=False)
-    assert ready.check(710.0, recovering=True, waiting=False)
+    assert state.recovering == {}
 
 
 # -- anything ----------------------------------------------------------------------------------------------------------

@@ -84,7 +84,7 @@ def ports_of(document: dict[str, Any], *, legacy: bool = False) -> list[tuple[in
     ("state", "phase"),
     [
         ("TASK_RUNNING", TaskPhase.RUNNING),
-        ("TASK_UNREACHABLE", TaskPhase.RUNNING),
+        ("TASK_UNREACHABLE", TaskPhase.ENDED),
         ("TASK_KILLING", TaskPhase.KILLING),
         *((f"TASK_{name}", TaskPhase.PREPARING) for name in ("STAGING", "STARTING", "UNKNOWN", "NEW_ONE")),
         *(
@@ -362,9 +362,22 @@ def test_a_task_label_for_a_missing_port_is_reported(resources: Any) -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    "resources",
+    [
+        {"ports": "[31010-31010, 31020-31020]"},
+        [{"name": "ports", "ranges": {"range": [{"begin": 31020, "end": 31020}, {"begin": 31010, "end": 31010}]}}],
+    ],
+)
+@pytest.mark.parametrize(("discovered", "first"), [((31020, 31010), 31020), ((80, 31020, 31010), 31020), ((31020,), 31010)])
+def test_both_apis_count_ports_as_a_complete_discovery_info_does(resources: Any, discovered: Any, first: int) -> None:
+    found = resolved(labelled("tcp:///a:80", resources, *map(port, discovered)))
+    assert [entry.port for entry in found.ports if entry.vips] == [first]
+
+
 @given(st.lists(st.tuples(st.integers(1, 300), st.integers(0, 40)), max_size=6), st.integers(0, 120))
-def test_the_nth_port_is_that_of_all_ranges_one_after_another(spans: list[tuple[int, int]], index: int) -> None:
-    flat = [number for begin, more in spans for number in range(begin, begin + more + 1)]
+def test_the_nth_port_is_counted_from_the_lowest_range(spans: list[tuple[int, int]], index: int) -> None:
+    flat = [number for begin, more in sorted(spans) for number in range(begin, begin + more + 1)]
     text = "[" + ", ".join(f"{begin}-{begin + more}" for begin, more in spans) + "]"
     found = resolved(labelled("tcp:///a:80", {"ports": text}, key=f"vip_port{index}"))
     assert [entry.port for entry in found.ports] == (flat[index : index + 1])

@@ -109,15 +109,50 @@ async def test_a_master_is_left_after_three_missing_heartbeats(tmp_path: Path, h
 
 
 @on_virtual_clock
-async def test_a_new_leader_gives_no_state_for_ten_minutes_while_its_agents_are_missing(tmp_path: Path) -> None:
+async def test_a_new_leader_removes_no_vip_for_ten_minutes_while_its_agents_are_missing(tmp_path: Path) -> None:
     master = MesosDouble.master(recorded("recovered-agents.json")[:1])
     master.heartbeat_seconds = 15
     async with serving(master.handle, tmp_path) as server:
         options = MesosOptions(urls=URLS, http=server.http, mode=MesosMode.SUBSCRIBE, withdraw_after_seconds=60)
         async with collecting(MesosSource(options)) as states:
-            await trio.sleep(595)
+            await trio.sleep(9)
             assert not states
-            await until_async(lambda: states, seconds=20)
+            await trio.sleep(586)
+            assert [state.unknown for state in states] == [{None}]
+            await until_async(lambda: not states[-1].unknown, seconds=20)
+
+
+@on_virtual_clock
+async def test_an_idle_stream_drops_an_ended_task_after_ten_seconds(tmp_path: Path) -> None:
+    events = recorded("recovered-agents.json")
+    master = MesosDouble.master(events)
+    master.heartbeat_seconds = 15
+    async with serving(master.handle, tmp_path) as server:
+        source = MesosSource(MesosOptions(urls=URLS, http=server.http, mode=MesosMode.SUBSCRIBE))
+        async with collecting(source) as states:
+            await trio.sleep(30)
+            await master.tell({"type": "TASK_UPDATED", "task_updated": events[-1]["task_updated"] | {"state": "TASK_KILLED"}})
+            await trio.sleep(9)
+            assert weights(states[-1]) == {"172.17.0.4": 0}
+            await trio.sleep(2)
+            assert states[-1].vips == ()
+
+
+@on_virtual_clock
+async def test_a_marathon_task_is_halted_only_if_an_event_reports_its_end(tmp_path: Path) -> None:
+    marathon = MarathonDouble(app(1, 2, 3, 4))
+    async with serving(marathon.handle, tmp_path) as server:
+        source = MarathonSource(MarathonOptions(urls=URLS, http=server.http))
+        async with collecting(source) as states:
+            await trio.sleep(5)
+            marathon.apps = {"apps": [app(1)]}
+            for task, status in ("t2", "KILLED"), ("t3", "UNREACHABLE"), ("t3", "RUNNING"), ("t9", "KILLED"):
+                await marathon.tell("status_update_event", taskId=task, taskStatus=f"TASK_{status}")
+            await trio.sleep(9)
+            assert weights(states[-1]) == {"10.0.0.1": 1, "10.0.0.2": 0}
+            assert [backend.is_halted for backend in states[-1].vips[0].backends] == [False, True]
+            await trio.sleep(2)
+            assert weights(states[-1]) == {"10.0.0.1": 1}
 
 
 @on_virtual_clock

@@ -75,14 +75,11 @@ class Recovery:
         return agents | {framework: f"framework {framework}" for framework in state.unnamed_frameworks}
 
     def _is_absent(self, task: Task) -> bool:
-        return not self._state.has_agent(task.agent_id) and not self._has_ended(task)
-
-    def _has_ended(self, task: Task) -> bool:
-        if self._state.has_ended(task):
-            return True
         if self._state.has_agent(task.agent_id):
             return False
-        return self._places.get(task.agent_id) in self._taken  # its host has a new agent, which offers the same ports again
+        if self._state.has_ended(task):
+            return False
+        return self._places.get(task.agent_id) not in self._taken  # a new agent in its place offers the same ports again
 
     def _is_awaited(self, absent: str) -> bool:
         return self._now < self._absent_until.get(absent, self._returned_until.get(absent, -inf))
