@@ -12,7 +12,7 @@ SLOW = (
     "api/test_openapi", "cli/test_keys_cluster", "cli/test_members", "cli/test_start", "cli/test_vips",
     "contracts/test_detectors", "csrc", "docs", "host/test_looks", "host/test_packet_filter",
     "ipvs/test_drain_of_ended_connections", "kv/test_persistence", "kv/test_trio_driver", "membership/test_trio_driver",
-    "simulation", "_system/test_output",
+    "simulation", "sources/test_mesos_cluster", "_system/test_output",
 )  # fmt: skip
 """Tests of `make test` that start programs, or simulate whole clusters."""
 QUICK_LOOPS = (
@@ -43,7 +43,12 @@ BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "sim
 """Long tests that compute and hardly wait, unless they need a kernel."""
 REAL_SERVERS = frozenset({"shared_etcd", "own_etcd", "running_dockerd", "real_consul"})
 """Fixtures that start a server."""
-REAL_SIDES = {"contracts/test_store.": "etcd", "sources/test_docker.": "dockerd", "sources/test_kubernetes.": "real"}
+REAL_SIDES = {
+    "contracts/test_store.": "etcd",
+    "sources/test_docker.": "dockerd",
+    "sources/test_kubernetes.": "real",
+    "sources/test_mesos_cluster.": "real",
+}
 """Suites that a double and a real server both pass, each with the parameter that stands for the server."""
 
 

@@ -1,0 +1,1 @@
+"""A real Mesos cluster, and a double of one. ``tests/README.md`` says which parts are real."""
