@@ -11,6 +11,7 @@ datagram as soon as it has sent it, so all counts stay 0, and the same backend w
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from math import inf
 from typing import Final
@@ -58,6 +59,10 @@ class SlowStarts:
     def forget(self, key: VIPKey) -> None:
         self._began.pop(key, None)
         self.due.pop(key, None)
+
+    def note_warm(self, key: VIPKey, backends: Iterable[BackendKey]) -> None:
+        """Spare these backends a slow start, because the kernel has had them all along."""
+        self._began.setdefault(key, {}).update(dict.fromkeys(backends, -inf))
 
     def apply(self, resolution: Resolution, own_addresses: frozenset[str], *, is_running: bool) -> Resolution:
         """Scale the weights of a resolution. ``is_running``: whether the VIP may have been served before this call."""

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import trio
 
 from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.health.results import Result
-from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.kernel_rig import WEB, Rig, vip
 from tests.controller.test_removals import FOUR, Registry, confirm, read, say
 from tests.controller.virtual_cluster import open_cluster
@@ -87,6 +89,16 @@ async def test_backends_that_their_source_gives_weight_0_are_held_in_the_same_wa
         assert node.kernel.weights() == FOUR | {12: 0}
         await confirm(node)
         assert node.kernel.weights() == {11: 1, 12: 0, 13: 0, 14: 0}
+
+
+@on_virtual_clock
+async def test_a_hold_begins_no_slow_start() -> None:
+    async with open_cluster() as cluster:
+        node = await cluster.start(read(Registry()))
+        await say(node, replace(vip(WEB, *FOUR), settings=VIPSettings(slow_start_seconds=20)))
+        await trio.sleep(30)
+        await say(node)
+        assert node.kernel.weights() == FOUR
 
 
 @pytest.mark.parametrize(("left", "weight"), [([vip(WEB, 11)], 0), ([], 1)], ids=["scaled down", "an unknown VIP"])

@@ -149,6 +149,8 @@ def test_an_unreachable_task_leaves(cluster: Cluster, readers: list[Reader]) -> 
     cluster.power_off(SECOND)
     cluster.wait_until_unreachable(WEB_2)
     wait_for_all(readers, 80, WEB_1)
+    for reader in readers:  # the master may be the one that is cut off, so a node must be free to hold a large loss back
+        assert not any(backend.is_halted for state in reader.states for vip in state.vips for backend in vip.backends)
 
 
 def test_a_new_master_keeps_a_missing_agents_tasks_while_another_app_is_deployed(

@@ -80,7 +80,6 @@ def get_state(frameworks: str = "frameworks", **tasks: list[Row]) -> Row:
     "document",
     [
         master([A, B], [ONE], completed_tasks=[TWO]),
-        master([A], [ONE], unreachable_tasks=[TWO]),
         master([A, B], [ONE], executors=[{"completed_tasks": [TWO]}]),
         master([A, B], [ONE], completed_executors=[{"completed_tasks": [TWO]}]),
         master([A, B], [ONE, TWO | {"state": "TASK_FAILED"}]),
@@ -95,7 +94,7 @@ def test_an_ended_task_is_halted_for_ten_seconds(document: Row) -> None:
     assert reader.roster.due == inf
 
 
-@pytest.mark.parametrize("name", ["completed_tasks", "terminated_tasks", "unreachable_tasks"])
+@pytest.mark.parametrize("name", ["completed_tasks", "terminated_tasks"])
 def test_the_operator_api_reports_ends_too(name: str) -> None:
     state = MesosState.of_operator_api(event("GET_STATE", **get_state(tasks=[ONE], **{name: [TWO]})))
     assert Reader().take(1, state) == TWO_ENDED
@@ -108,13 +107,28 @@ def test_the_operator_api_reports_ends_too(name: str) -> None:
         event("AGENT_REMOVED", agent_id="S2"),
     ],
 )
-def test_an_event_ends_a_task_until_it_returns(told: Row) -> None:
+def test_an_unreachable_task_is_left_to_the_guard_until_it_returns(told: Row) -> None:
     reader, state = Reader(), MesosState.of_stream(event("SUBSCRIBED", get_state=get_state(tasks=[ONE, TWO])))
     state.apply(told)
-    assert reader.take(1, state) == TWO_ENDED
+    assert reader.take(1, state) == {1: "in"}
     state.apply(event("TASK_ADDED", task=TWO))
     state.apply(event("AGENT_ADDED", agent={"agent_info": B, "pid": B["pid"]}))
     assert reader.take(2, state) == BOTH
+
+
+@pytest.mark.parametrize("lists", [{"unreachable_tasks": [TWO]}, {"completed_tasks": [TWO | {"state": "TASK_LOST"}]}])
+@pytest.mark.parametrize(
+    "later",
+    [
+        pytest.param(master([A, agent(2, id="S3")], [ONE]), id="a new agent runs on its host"),
+        pytest.param(master([A], [ONE], completed_tasks=[TWO | {"state": "TASK_GONE_BY_OPERATOR"}]), id="it is gone"),
+        pytest.param(master([A, B], [ONE, task(2, 2, id="other", state="TASK_STAGING")]), id="its port is given away"),
+    ],
+)
+def test_a_master_that_loses_an_agent_halts_nothing_until_the_task_cannot_be_running(lists: Row, later: Row) -> None:
+    reader, cut_off = Reader(), master([A], [ONE], **lists)
+    assert reader.read(1, cut_off) == reader.read(1000, cut_off) == {1: "in"}
+    assert reader.read(1001, later) == TWO_ENDED
 
 
 def test_a_teardown_ends_all_tasks_of_the_framework() -> None:
@@ -152,7 +166,7 @@ def test_a_missing_agent_keeps_only_its_own_tasks() -> None:
     assert not reader.recovery.is_partial
     assert reader.read(600, deployed) == {2: "in", 3: "in"}
     assert reader.recovery.due == 601
-    assert reader.read(601, deployed) == {2: "halted", 3: "in"}
+    assert reader.read(601, deployed) == {3: "in"}
     assert reader.read(611, deployed) == {3: "in"}
     assert (reader.recovery.reason, reader.recovery.due, reader.recovery.is_partial) == ("", inf, False)
 
@@ -162,7 +176,7 @@ def test_a_second_restart_starts_the_wait_again() -> None:
     reader.read(1, WITHOUT_B)
     reader.recovery.interrupt()
     assert reader.read(5000, BLANK) == reader.read(5599, WITHOUT_B) == BOTH
-    assert reader.read(5600, WITHOUT_B) == TWO_ENDED
+    assert reader.read(5600, WITHOUT_B) == {1: "in"}
 
 
 def test_a_master_without_agents_never_halts_a_task() -> None:

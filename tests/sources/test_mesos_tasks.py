@@ -84,12 +84,13 @@ def ports_of(document: dict[str, Any], *, legacy: bool = False) -> list[tuple[in
     ("state", "phase"),
     [
         ("TASK_RUNNING", TaskPhase.RUNNING),
-        ("TASK_UNREACHABLE", TaskPhase.ENDED),
+        ("TASK_UNREACHABLE", TaskPhase.UNREACHABLE),
+        ("TASK_LOST", TaskPhase.UNREACHABLE),
         ("TASK_KILLING", TaskPhase.KILLING),
         *((f"TASK_{name}", TaskPhase.PREPARING) for name in ("STAGING", "STARTING", "UNKNOWN", "NEW_ONE")),
         *(
             (f"TASK_{name}", TaskPhase.ENDED)
-            for name in ["FINISHED", "FAILED", "KILLED", "LOST", "ERROR", "DROPPED", "GONE", "GONE_BY_OPERATOR"]
+            for name in ["FINISHED", "FAILED", "KILLED", "ERROR", "DROPPED", "GONE", "GONE_BY_OPERATOR"]
         ),
         (None, TaskPhase.PREPARING),
         (7, TaskPhase.PREPARING),

@@ -37,6 +37,7 @@ class Recovery:
         self._now = -inf
         self._state = MesosState()
         self._taken: set[Place] = set()
+        self._hosts: set[str] = set()
         self._places: dict[str, Place] = {}
         """The agents whose tasks the source has seen."""
         self._names: dict[str, str] = {}
@@ -54,6 +55,7 @@ class Recovery:
     def update(self, state: MesosState, published: Iterable[Task], now: float) -> None:
         """Take the next state, given the tasks that were published last."""
         self._state, self._taken, self._now = state, state.taken_places, now
+        self._hosts = {place.host for place in self._taken}
         unseen = self._unseen_in(state)
         self._names = unseen | {task.agent_id: f"agent {task.agent}" for task in published if self._is_absent(task)}
         self._returned_until = {agent: until for agent, until in self._returned_until.items() if now < until}
@@ -77,7 +79,7 @@ class Recovery:
     def _is_absent(self, task: Task) -> bool:
         if self._state.has_agent(task.agent_id):
             return False
-        if self._state.has_ended(task):
+        if self._state.has_ended(task) or self._state.is_unreachable(task):
             return False
         return self._places.get(task.agent_id) not in self._taken  # a new agent in its place offers the same ports again
 
@@ -90,11 +92,9 @@ class Recovery:
             return Fate.ENDED
         if self._is_awaited(task.agent_id):
             return Fate.AWAITED
-        if self._state.has_agent(task.agent_id):
-            return Fate.MISSING
-        if not self._taken:  # an answer without any agent proves nothing
-            return Fate.MISSING
-        return Fate.ENDED  # its agent is replaced or overdue
+        if not self._state.has_agent(task.agent_id) and task.agent in self._hosts:
+            return Fate.ENDED  # a new agent on its host offers the same ports again
+        return Fate.MISSING  # the master may be the one that is cut off
 
     @property
     def is_partial(self) -> bool:

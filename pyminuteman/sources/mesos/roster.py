@@ -4,12 +4,13 @@
 2. A task that has ended stays for :data:`LEAVING_SECONDS` as a halted backend. Every node can then tell its end from a loss,
    and does not hold the removal back.
 3. An awaited task stays as it was last listed.
-4. A task that is missing without an explanation is left out. Each node's guard against large losses judges that removal.
+4. A task that is unreachable, or missing without an explanation, is left out. Each node's guard against large losses may hold
+   that removal back. So the task is remembered, and counts as ended once Mesos says so or gives its port away.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum
 from math import inf
@@ -19,6 +20,8 @@ from pyminuteman.sources.mesos.tasks import Task, TaskKey, TaskPhase
 
 LEAVING_SECONDS: Final = 10.0
 """Gossip reaches every node well within this time. A VIP outlives its last task by as much, so it should not be longer."""
+_MISSING_MAX: Final = 10_000
+"""The oldest missing tasks beyond this number are forgotten, because most are never heard of again."""
 
 
 class Fate(Enum):
@@ -36,27 +39,42 @@ class Roster:
         self.tasks: dict[TaskKey, Task] = {}
         """The tasks that are running or being killed, whether listed or awaited."""
         self.awaited: set[TaskKey] = set()
+        self.missing: dict[TaskKey, Task] = {}
         self._leaving: list[tuple[Task, float]] = []
 
     def update(self, listed: Sequence[Task], fate_of: Callable[[Task], Fate], now: float) -> list[Task]:
         """Return the tasks to publish. ``fate_of`` is asked about each remembered task that is not listed."""
-        before = self.tasks
+        before, missing = self.tasks, self.missing
         self.tasks = {task.key: task for task in listed if task.is_present}
-        self.awaited = set()
+        self.awaited, self.missing = set(), {}
         self._leaving = [(task, until) for task, until in self._leaving if now < until]
-        not_running = {task.key for task in listed if not task.is_present}
-        for key, task in before.items():
-            if key in self.tasks:
-                continue
-            fate = Fate.ENDED if key in not_running else fate_of(task)
+        known = [task for task in listed if task.phase is not TaskPhase.UNREACHABLE]
+        not_running = {task.key for task in known if not task.is_present}
+        unlisted = [task for key, task in (missing | before).items() if key not in self.tasks]
+        taken = {port for task in known if not task.phase.is_over for port in _ports(task)} if unlisted else set()
+        for task in unlisted:
+            has_ended = task.key in not_running or not taken.isdisjoint(_ports(task))
+            fate = Fate.ENDED if has_ended else fate_of(task)
             if fate is Fate.ENDED:
                 self._leaving.append((replace(task, phase=TaskPhase.LEAVING, problems=()), now + LEAVING_SECONDS))
-            elif fate is Fate.AWAITED:
-                self.tasks[key] = task
-                self.awaited.add(key)
+            elif fate is Fate.AWAITED and task.key in before:
+                self.tasks[task.key] = task
+                self.awaited.add(task.key)
+            else:
+                self.missing[task.key] = task
+        self.missing = dict(list(self.missing.items())[-_MISSING_MAX:])
         return [*listed, *(before[key] for key in self.awaited), *(task for task, _ in self._leaving)]
 
     @property
     def due(self) -> float:
         """When the next ended task leaves; infinity if there is none."""
         return min((until for _, until in self._leaving), default=inf)
+
+
+def _ports(task: Task) -> Iterator[tuple[str, int]]:
+    """The addresses and ports at which clients reach a task."""
+    for entry in task.ports:
+        if entry.host_port is not None:
+            yield task.agent, entry.host_port
+        elif entry.port is not None:
+            yield from ((address, entry.port) for address in task.addresses)
