@@ -63,6 +63,8 @@ class HostStates:
         self.unattended: frozenset[str] = frozenset()
         self.again_at = inf
         self._table = table
+        self._to_probe: dict[str, tuple[object, HostProbes]] = {}
+        """For each probed host, its backends as they were last given to its probes."""
         self._probes = probes
 
     def decide(self, news: Mapping[str, HostNews], now: float) -> None:
@@ -87,6 +89,7 @@ class HostStates:
         self.probed = probed | self._decide_without_daemon(news, now)
         for address in sorted(self.watched.keys() - self.probed.keys()):
             self.probed[address] = self._probe(BackendKey(address, self.watched[address]), now)
+        self._to_probe = {address: known for address, known in self._to_probe.items() if address in self.probed}
 
     def _decide_without_daemon(self, members: Container[str], now: float) -> dict[str, HostProbes]:
         """Return the hosts that are probed. One that is dead has no connections any more, and is probed until it is back."""
@@ -118,8 +121,17 @@ class HostStates:
         self.unattended = frozenset(unattended)
 
     def _probe(self, daemon: BackendKey, now: float) -> HostProbes:
-        vip_backends = list(self._table.backends_on(daemon.address))
-        return self._probes.host(daemon, _probeable(vip_backends), now, seen=(backend.key for _, backend in vip_backends))
+        vip_backends = self._table.all_backends_on(daemon.address)
+        given, probes = self._to_probe.get(daemon.address, (None, None))
+        if probes is None or given is not vip_backends or not self._is_current(probes, daemon):
+            probes = self._probes.host(daemon, _probeable(vip_backends), now, seen=(backend.key for _, backend in vip_backends))
+            self._to_probe[daemon.address] = vip_backends, probes
+        return probes
+
+    def _is_current(self, probes: HostProbes, daemon: BackendKey) -> bool:
+        if self._probes.hosts.get(daemon.address) is not probes:
+            return False
+        return probes.daemon == daemon and probes.has_daemon
 
     def _has_or_had_backends(self, address: str, now: float) -> bool:
         if address in self._table.agents:

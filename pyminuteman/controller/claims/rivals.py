@@ -1,0 +1,86 @@
+"""Decides what stays of an absent node's claim beside the other claims on its VIP. Pure.
+
+The rules are those of :mod:`~pyminuteman.controller.claims.orphans`. A VIP may have hundreds of both kinds of claim, so the
+others are summed up once for all of the absent ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
+from operator import attrgetter
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import Backend, BackendKey, VIPSettings
+
+Addresses = Mapping[NodeId, Collection[str]]
+
+
+class Rivals:
+    """Some claims on one VIP. ``addresses`` are those of all members and of this node."""
+
+    def __init__(self, claims: Sequence[Claim], addresses: Addresses) -> None:
+        self.claims = claims
+        self._addresses = addresses
+        self._nodes = {claim.node for claim in claims}
+        self._claimants = {claim.claimant for claim in claims}
+
+    @cached_property
+    def settings(self) -> VIPSettings:
+        """The settings that count. There must be a claim."""
+        return min(self.claims, key=attrgetter("sort_key")).vip.settings
+
+    @cached_property
+    def _have_one_setting(self) -> bool:
+        return all(claim.vip.settings == self.settings for claim in self.claims)
+
+    @cached_property
+    def _listed(self) -> set[BackendKey]:
+        vips = {id(claim.vip): claim.vip for claim in self.claims}  # equal claims of many nodes share one object
+        return {backend.key for vip in vips.values() for backend in vip.backends}
+
+    @cached_property
+    def _hosts(self) -> set[str]:
+        return {address for node in self._nodes for address in self._addresses.get(NodeId.parse(node), ())}
+
+    def without(self, node: str) -> Rivals:
+        """The claims of all other nodes."""
+        if node not in self._nodes:
+            return self
+        return Rivals([claim for claim in self.claims if claim.node != node], self._addresses)
+
+    def leave_of(self, orphan: Claim, *, is_written: bool) -> Claim | None:
+        """What stays of an orphan beside them; the same object if all of it does."""
+        if not self.claims:
+            return orphan
+        if self._rule_out(orphan, is_written=is_written):
+            return None
+        own = on_own_host(orphan, self._addresses)
+        if is_written and len(own) < len(orphan.vip.backends):
+            return None
+        # A host that was reinstalled speaks for its own backends again, as another node.
+        rest = [one for one in own if one.key not in self._listed and (one.agent or one.address) not in self._hosts]
+        if len(rest) == len(orphan.vip.backends) > 0:
+            return orphan
+        return replace(orphan, vip=orphan.vip.with_backends(rest)) if rest else None
+
+    def _rule_out(self, orphan: Claim, *, is_written: bool) -> bool:
+        if orphan.node in self._nodes:
+            return True
+        if self._claimants != {orphan.claimant}:
+            return True  # the policy gives a VIP to one claimant
+        if is_written:
+            return False
+        return not self._have_one_setting or self.settings != orphan.vip.settings
+
+
+def on_own_host(claim: Claim, addresses: Addresses) -> list[Backend]:
+    """The backends of a claim that are on its node's host."""
+    if (host := addresses.get(NodeId.parse(claim.node))) is not None:
+        return [one for one in claim.vip.backends if (one.agent or one.address) in host]
+    # This node has never met it, so any host that is no member may be its own.
+    hosted = [one for one in claim.vip.backends if one.agent]
+    of_members = set().union(*addresses.values()) if hosted else set()
+    return [one for one in hosted if one.agent not in of_members]
