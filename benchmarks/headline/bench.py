@@ -23,6 +23,7 @@ from benchmarks.headline.experiment import FIRST_TASK_PORT, PORT, VIP, Experimen
 from benchmarks.headline.guest import Program
 from benchmarks.headline.kernels import Casualties, booted
 from benchmarks.headline.logs import Line, Tail, carried_out, what_was_told
+from benchmarks.processor_time import ProcessorTimes
 from pyminuteman.host.announcements import DEVICE
 from pyminuteman.host.interfaces.links import Links
 from pyminuteman.testing.daemon_cluster import DaemonCluster
@@ -204,7 +205,7 @@ class Bench:
     def panic(self) -> dict[str, Any]:
         """The requests, and in their midst the panic: of the daemons here and of the backends in the guest, together.
 
-        Nobody looks at anything meanwhile: what became of it is read from the logs, afterwards.
+        Only the daemons' processor clocks are read meanwhile. What became of it is read from the logs, afterwards.
         """
         experiment, kernels = self.experiment, self.kernels
         dead = experiment.dead()
@@ -216,7 +217,8 @@ class Bench:
         begin = self._moment()
         time.sleep(experiment.panic_seconds)
         before = self._moment()
-        with self._tails(survivors if experiment.form == "daemons" else ()) as tails:
+        daemons = {node: pid for node, pid in self.pids().items() if node not in dead}
+        with self._tails(daemons) as tails, ProcessorTimes(daemons.values()) as used:
             panic = time.time_ns() / 1e9
             kernels.tell(dead)
             self.cluster.panic(dead)
@@ -233,6 +235,8 @@ class Bench:
                     time.sleep(PAUSE_SECONDS)
             lines = {node: tail.read() for node, tail in tails.items()}
         left = {node: casualties(kernels.table(node)) for node in survivors}
+        weightless = {node: at for node, at in when(lines, ("edit", "remove"), lost).items() if not left[node][0]}
+        all_weightless = len(weightless) == len(survivors)
         return {
             "dead": dead,
             "survivors": len(survivors),
@@ -240,11 +244,8 @@ class Bench:
             "panic_seconds": round((in_guest["began_ns"] - said["began_ns"]) / 1e9, 5),
             "panic_took_seconds": round(in_guest["took_seconds"], 4),
             "requests": said["requests"],
-            "weightless_seconds": {
-                str(node): round(at - panic, 4)
-                for node, at in when(lines, ("edit", "remove"), lost).items()
-                if not left[node][0]
-            },
+            "weightless_seconds": {str(node): round(at - panic, 4) for node, at in weightless.items()},
+            "weightless_processor_seconds": used.mean_until(max(weightless.values())) if all_weightless else None,
             "gone_seconds": {
                 str(node): round(at - panic, 4) for node, at in when(lines, ("remove",), lost).items() if not left[node][1]
             },

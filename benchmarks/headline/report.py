@@ -18,7 +18,7 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.balancer import described  # noqa: E402
 from benchmarks.front_page import README, other_work, publish  # noqa: E402
-from benchmarks.headline.figures import changes, middle_kernels, of_form, repair, sizes  # noqa: E402
+from benchmarks.headline.figures import changes, middle_kernels, of_form, processor_ms, repair, sizes  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
@@ -59,6 +59,7 @@ def repairs(data: Mapping[str, Any]) -> str:
                 str(len(runs)),
                 spread(found.suspected),
                 spread(found.weightless),
+                spread(processor_ms(runs)),
             ]
             cells += [number(middle_kernels(runs, "weightless")), spread(found.gone)]
             rows.append([*cells, str(max(run["wrongly_out"] for run in runs)), str(sum(run["wrongly_down"] for run in runs))])
@@ -67,6 +68,7 @@ def repairs(data: Mapping[str, Any]) -> str:
         "runs",
         "the last daemon suspects all dead nodes",
         "weight 0 in the last kernel",
+        "processor time per daemon until then, ms",
     ]
     heading += [
         "weight 0, median of all kernels",
@@ -186,7 +188,8 @@ def limit(data: Mapping[str, Any]) -> str:
     ]
     shares = ", ".join(f"{number(percent)} % busy with {nodes} nodes" for nodes, percent in busy)
     text = (
-        f"All nodes share the {data['machine']['cpus']} processors of one machine. "
+        f"All daemons share the {data['machine']['cpus']} cores of one machine. After the crash they all have work at once, "
+        "so the elapsed times include waiting for a core. The processor time per daemon leaves that out. "
         f"Before any request is sent, the processors are {shares}."
     )
     full = [nodes for nodes, percent in busy if percent > FULL_PERCENT]
@@ -211,10 +214,16 @@ def front_page(data: Mapping[str, Any]) -> str:
     runs = of_form(dict(data), "daemons", nodes)
     failed, count = (sum(run["answers"][key] for run in runs) for key in ("failed", "count"))
     weightless = repair(runs).weightless
+    of_runs = "one run"
+    if len(runs) > 1:
+        of_runs = f"median of {len(runs)} runs; worst {number(max(weightless))} s"
+    sharing = f"That includes waiting for a core, because all {nodes + 1} daemons share {data['machine']['cpus']} cores."
+    if used := processor_ms(runs):
+        sharing += f" A daemon uses {number(median(used))} ms of processor time in that interval."
     return (
         f"**{len(runs[0]['dead'])} of {nodes} hosts die under load.** {failed:,} of {count:,} requests fail. All other hosts "
-        f"stop sending connections to them after {number(median(weightless))} s (median; worst {number(max(weightless))} s; "
-        "[results](benchmarks/headline/results/headline.md)).\n"
+        f"stop sending connections to them after {number(median(weightless))} s ({of_runs}; "
+        f"[results](benchmarks/headline/results/headline.md)).\n{sharing}\n"
     )
 
 

@@ -68,6 +68,16 @@ def test_a_kernel_that_never_had_a_change_is_not_left_out() -> None:
     assert figures.changes([run(changes={"task": [0.3, None]})], "task") == [0.3, figures.NEVER]
 
 
+def test_processor_time_stands_beside_the_elapsed_time() -> None:
+    same = {"experiment": {"form": "daemons", "nodes": 3}, "wrongly_out": 0, "wrongly_down": 0}
+    runs = [run(weightless_processor_seconds=seconds, **same) for seconds in (0.04, 0.05, 0.09)]
+    data = {"machine": {"cpus": 2}, "runs": runs}
+    assert "| 0.35 (0.35 - 0.35) | 50 (40 - 90) |" in report.repairs(data)
+    assert "all 4 daemons share 2 cores. A daemon uses 50 ms of processor time" in report.front_page(data)
+    assert "(median of 3 runs;" in report.front_page(data)
+    assert "(one run;" in report.front_page(data | {"runs": runs[:1]})
+
+
 def test_a_request_that_failed_before_the_crash_is_shown() -> None:
     one = run(requests=[[1.0, 1.0, None, 1.1, "refused", ""]], experiment={"form": "daemons", "nodes": 3})
     assert "| 3 nodes: pyminuteman | 1 | 1 | 1 |" in report.requests({"runs": [one]})
@@ -240,6 +250,7 @@ def test_a_small_run_comes_to_its_end(request: pytest.FixtureRequest, monkeypatc
     assert len(said) == 5
     assert (len(found["dead"]), found["survivors"], len(found["requests"])) == (1, 4, 360)
     assert len(found["weightless_seconds"]) == len(found["gone_seconds"]) == 4
+    assert found["weightless_processor_seconds"] > 0
     answers = figures.of_requests(found)
     assert answers["failed_before_panic"] == answers["answered_by_dead"] == 0
     assert answers["outcomes"]["ok"] > 100
