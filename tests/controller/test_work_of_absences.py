@@ -1,0 +1,176 @@
+"""The work that dead hosts cause. It is counted in function calls, which do not depend on the machine as a time would."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from pyminuteman._util.pieces import at_once
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller.claims.entries import encode
+from pyminuteman.kv.store import Changes
+from pyminuteman.testing.simulation.seeds import seeded
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
+from tests.controller.test_controller import Node, on
+from tests.controller.test_large_tables import calls_of
+from tests.controller.test_orphans import ALIVE, BY_HAND, DOWN
+from tests.controller.test_reachability import members, record
+
+VIPS = [VIPKey.tcp(f"11.0.0.{number}", 80) for number in (1, 2, 3)]
+SMALL = VIPKey.tcp("11.0.1.1", 80)
+
+
+def address_of(host: int) -> str:
+    return f"10.1.{host // 200}.{1 + host % 200}"
+
+
+def id_of(host: int) -> NodeId:
+    return NodeId(b"\7" * 14 + host.to_bytes(2, "big"))
+
+
+def own_backends(host: int) -> dict[str, bytes]:
+    """Each host's file lists that host's backends."""
+    return BY_HAND | encode([Claim(VIP(key, [on(address_of(host))]), "file") for key in VIPS])
+
+
+def same_file(_host: int) -> dict[str, bytes]:
+    return BY_HAND | encode([Claim(VIP(key, [on(address_of(other)) for other in range(4)]), "file") for key in VIPS])
+
+
+def containers(host: int) -> dict[str, bytes]:
+    return encode([Claim(VIP(key, [on(address_of(host))]), "docker") for key in VIPS])
+
+
+def registry(_host: int) -> dict[str, bytes]:
+    return encode([Claim(VIP(key, [on(address_of(other)) for other in range(4)]), "consul") for key in VIPS])
+
+
+SHAPES = pytest.mark.parametrize("shape", [own_backends, same_file, containers, registry])
+
+
+class Cluster:
+    """One real controller among hosts whose entries and statuses are set by hand."""
+
+    def __init__(self, size: int, shape) -> None:
+        self.node = Node()
+        self.records = [replace(record(0, address_of(host)), id=id_of(host), name=f"h{host}") for host in range(size)]
+        self.entries: dict[int, dict[str, bytes]] = {}
+        self.changed: set[str] = set()
+        self.dead: set[int] = set()
+        self.epochs = count(1)
+        for host in range(size):
+            self.write(host, shape(host))
+        self.set_dead(())
+        self.node.begin()
+        self.look()
+
+    def write(self, host: int, entries: dict[str, bytes]) -> None:
+        self.changed.update(key for key, _ in entries.items() ^ self.entries.get(host, {}).items())
+        self.entries[host] = entries
+        self.node.replica.owners.begin(id_of(host), next(self.epochs), list(entries.items()))
+
+    def set_dead(self, hosts) -> None:
+        self.dead = set(hosts)
+        self.node.members = members(*((one, DOWN if host in self.dead else ALIVE) for host, one in enumerate(self.records)))
+
+    def end_leases(self) -> None:
+        replica = self.node.replica
+        for host in sorted(self.dead):
+            if entries := self.entries.pop(host, None):
+                replica.lapses.add(replica._last_of(id_of(host)), self.node.network.now)
+                replica.owners.lapse(id_of(host))
+                self.changed.update(entries)
+
+    def looking(self, after: float = 0.0):
+        self.node.network.now += after
+        changes, self.changed = Changes(own=frozenset(self.changed)), set()
+        yield from self.node.controller.update(changes)
+        return (yield from self.node.controller.look([], {}, self.node.network.now))
+
+    def look(self, after: float = 0.0):
+        return at_once(self.looking(after))
+
+    def pieces(self, after: float) -> list[int]:
+        """The calls of each piece of a look. The event loop can run between two pieces."""
+        work, pieces = self.looking(after), []
+        while work.gi_frame is not None:
+            pieces.append(calls_of(lambda: next(work, None)))
+        return pieces
+
+
+def loss_of_an_eighth(size: int, shape) -> list[int]:
+    """The pieces of the deaths, of the end of their leases and of the return."""
+    cluster = Cluster(size, shape)
+    cluster.set_dead(range(size - size // 8, size))
+    pieces = cluster.pieces(0.1) + cluster.pieces(10)
+    cluster.end_leases()
+    pieces += cluster.pieces(10) + cluster.pieces(10)
+    assert len(cluster.node.controller.orphans.absences.known) == size // 8
+    for host in cluster.dead:
+        cluster.write(host, shape(host))
+    cluster.set_dead(())
+    return pieces + cluster.pieces(1)
+
+
+@SHAPES
+def test_the_work_of_many_deaths_grows_no_faster_than_the_cluster_and_comes_in_pieces(shape):
+    small, large = loss_of_an_eighth(48, shape), loss_of_an_eighth(192, shape)
+    assert sum(large) < 5 * sum(small), "if each dead claim visited each live one, it would be 16 times as much"
+    assert max(large) < sum(large) / 5
+
+
+def cost_of_a_change(size: int, shape, *, dead: int, have_leases_ended: bool = False) -> int:
+    cluster = Cluster(size, shape)
+    cluster.set_dead(range(size - dead, size))
+    cluster.look()
+    if have_leases_ended:
+        cluster.end_leases()
+    cluster.look(10)
+    for port in (1, 2, 3):
+        cluster.write(0, shape(0) | encode([Claim(VIP(SMALL, [on(address_of(0), port)]), "file")]))
+        cost = sum(cluster.pieces(0.1))
+    assert [backend.port for backend in cluster.look().resolutions[SMALL].vip.backends] == [3]
+    return cost
+
+
+@pytest.mark.parametrize("shape", [own_backends, same_file])
+def test_a_change_only_compares_each_member_and_visits_no_claim_of_the_dead(shape):
+    among_few, among_many = cost_of_a_change(24, shape, dead=0), cost_of_a_change(192, shape, dead=0)
+    assert among_many - among_few <= 2 * (192 - 24)
+    for have_leases_ended in (False, True):
+        assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 40 * 24
+
+
+def random_entries(rng, host: int) -> dict[str, bytes]:
+    claims = []
+    for key in rng.sample(VIPS, rng.randrange(3)):
+        hosts = rng.choice([[host], [host], [0, 1], [host, 0], [rng.randrange(6)]])
+        settings = VIPSettings(scheduler=rng.choice(["wlc", "wlc", "rr"]))
+        claims.append(
+            Claim(VIP(key, [on(address_of(one)) for one in set(hosts)], settings), rng.choice(["file", "file", "docker"]))
+        )
+    return BY_HAND | encode(claims)
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_a_review_that_is_left_out_would_have_changed_nothing(seed):
+    rng = seeded("reviews", seed)
+    first = [random_entries(rng, host) for host in range(6)]
+    usual, thorough = Cluster(6, first.__getitem__), Cluster(6, first.__getitem__)
+    for _ in range(40):
+        host, event, after = rng.randrange(6), rng.random(), rng.choice([0.1, 0.1, 0.1, 4])
+        entries = random_entries(rng, host)
+        for cluster in (usual, thorough):
+            if event < 0.15:
+                cluster.set_dead(cluster.dead ^ {host})
+            elif event < 0.3:
+                cluster.end_leases()
+            elif host not in cluster.dead:
+                cluster.write(host, entries)
+        thorough.node.controller.orphans._inputs = None
+        assert usual.look(after).services == thorough.look(after).services
+        one, other = usual.node.controller.orphans, thorough.node.controller.orphans
+        assert (one.kept, one.doubted_hosts, one.entries) == (other.kept, other.doubted_hosts, other.entries)
