@@ -216,3 +216,51 @@ def test_a_drain_that_ends_without_a_change_forgets_its_deadline() -> None:
     assert setting.converge(A0, B) == []
     setting.clock.now += 60
     assert setting.converge(B) == [(A0, 10.0)]
+
+
+@pytest.mark.parametrize("row", [A, A0], ids=["in use", "at weight 0"])
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_a_drain_has_its_whole_time_however_long_ago_it_was_previewed(row: Destination, is_applied: bool) -> None:
+    setting = Setting()
+    setting.converge(row, B)
+    setting.fake.connect(WEB.key, A, 1)
+    plan = setting.table.plan({WEB: [B]})
+    setting.clock.now += 120
+    if is_applied:
+        setting.table.apply(plan)
+        setting.clock.now += 3
+    assert [left for _, left in setting.converge(B)] == [7.0 if is_applied else 10.0]
+
+
+@pytest.mark.parametrize("row", [A, A0])
+def test_the_preview_of_a_return_does_not_restart_a_drain(row: Destination) -> None:
+    setting = Setting()
+    setting.fake.connect(WEB.key, A, 1)
+    setting.converge(B)
+    setting.clock.now += 4
+    setting.table.plan({WEB: [row, B]})
+    assert setting.converge(B) == [(A0, 6.0)]
+
+
+@pytest.mark.parametrize("row", [A, A0], ids=["in use", "at weight 0"])
+def test_a_loop_that_applies_only_plans_with_operations_finishes_a_drain_on_time(row: Destination) -> None:
+    setting = Setting()
+    setting.converge(row, B)
+    setting.fake.connect(WEB.key, A, 1)
+    applied = []
+    for second in range(20):
+        if plan := setting.table.plan({WEB: [B]}):
+            setting.table.apply(plan)
+            applied.append(second)
+        setting.clock.now += 1
+    assert applied == [0, 10]
+    assert setting.rows() == (B,)
+
+
+def test_a_destination_that_another_writer_has_put_back_gets_its_whole_time_again() -> None:
+    setting = Setting()
+    setting.fake.connect(WEB.key, A, 1)
+    setting.converge(B)
+    IPVSTable(scope=Scope.everything(), backend=setting.fake).converge({WEB: [A, B]})
+    setting.clock.now += 120
+    assert setting.converge(B) == [(A, 10.0)]
