@@ -17,6 +17,8 @@ from pyminuteman.ipvs.service import ServiceKey
 _COLUMNS = 9  # Pro FromIP FPrt ToIP TPrt DestIP DPrt State Expires
 _QUIET_SECONDS: Final = 5
 """Usually longer than a retransmission takes, and far shorter than the two minutes that the kernel waits."""
+_HANDSHAKE_SECONDS: Final = 60
+"""The kernel's timeout in SYN_RECV, which cannot be set (``tcp_timeouts`` in ip_vs_proto_tcp.c). Each packet restarts it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +46,11 @@ class Connection:
         """Whether both ends have closed, and the entry is kept only for late packets."""
         return self.state in {"TIME_WAIT", "CLOSE", "CLOSED"}
 
+    @property
+    def is_abandoned(self) -> bool:
+        """Internal. Whether it is a handshake in which neither end has sent anything for a few seconds."""
+        return self.state == "SYN_RECV" and _HANDSHAKE_SECONDS - self.expires_seconds > _QUIET_SECONDS
+
     def is_over(self, destination: Destination, fin_timeout_seconds: int) -> bool:
         """Whether the connection is finished, as far as the director can see.
 
@@ -53,7 +60,7 @@ class Connection:
 
         ``fin_timeout_seconds`` is the kernel's ``tcp_fin`` timeout.
         """
-        if self.has_ended:
+        if self.has_ended or self.is_abandoned:
             return True
         quiet_seconds = fin_timeout_seconds - self.expires_seconds - 1  # the kernel cuts fractions off
         sees_replies = destination.forward == ForwardingMethod.MASQUERADE

@@ -132,3 +132,15 @@ async def test_an_address_stays_out_with_its_host_until_it_answers_without_it(en
         await has(back, SECOND)
         await one.commands.drain(back.id, **ANN)
         await all_have([one], DRAINED)
+
+
+@on_virtual_clock
+async def test_a_handshake_is_awaited_until_it_is_abandoned(tmp_path: Path) -> None:
+    async with hosts(2, tmp_path) as (_, (one, client)):
+        handshake = "TCP 0A000063 1267 0B000001 0050 0A000009 0050 SYN_RECV"
+        client.kernel.connect(WEB, ROW, active=1)
+        client.kernel.connections = [f"{handshake} 59"]
+        await one.commands.drain(SERVER, **ANN)
+        assert await awaited(one, 3) == ["n2"]
+        client.kernel.connections = [f"{handshake} 54"]
+        assert await awaited(one, 3) == []

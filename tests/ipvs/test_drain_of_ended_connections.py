@@ -52,7 +52,7 @@ def test_a_stalled_connection_delays_a_drain(state: str) -> None:
     assert draining_table([line("TIME_WAIT"), line(state)], active=0, inactive=2) == 1
 
 
-def test_an_established_connection_delays_a_drain_without_a_scan() -> None:
+def test_an_established_connection_delays_a_drain_even_if_the_list_misses_it() -> None:
     assert draining_table([], active=1, inactive=0) == 1
 
 
@@ -100,7 +100,27 @@ def test_a_quiet_fin_wait_connection_has_ended_under_direct_return(forward: Forw
     leaves = Destination(LEAVES.address, LEAVES.port, forward=forward)
     assert draining_table([line("FIN_WAIT", expires=expires)], 0, 1, leaves=leaves) == left
     assert draining_table([line("FIN_WAIT", expires=expires)], 0, 1) == 1, "masqueraded: we see the server end it"
-    assert draining_table([line("SYN_RECV", expires=expires)], 0, 1, leaves=leaves) == 1
+    assert draining_table([line("LAST_ACK", expires=expires)], 0, 1, leaves=leaves) == 1
+
+
+CHECKS = [line("SYN_RECV", client_port="0001", expires=54), line("SYN_RECV", client_port="0002", expires=3)]
+
+
+@pytest.mark.parametrize(
+    ("others", "active", "inactive", "left"),
+    [
+        pytest.param([], 2, 0, 0, id="only checks"),
+        pytest.param([line("TIME_WAIT")], 2, 1, 0, id="and an ended connection"),
+        pytest.param([line("ESTABLISHED", virtual="0B000002")], 2, 0, 0, id="and a client of another service"),
+        pytest.param([line("CLOSE_WAIT")], 2, 1, 1, id="and a half-closed connection"),
+        pytest.param([line("ESTABLISHED", expires=3)], 3, 0, 1, id="and an idle connection"),
+        pytest.param([line("ESTABLISHED")], 2, 0, 1, id="and a connection that was not counted yet"),
+        pytest.param([line("SYN_RECV", expires=55)], 3, 0, 1, id="and a handshake that has just begun"),
+        pytest.param(CHECKS, 3, 0, 1, id="listed twice, while the list misses a connection"),
+    ],
+)
+def test_the_half_open_checks_of_a_balancer_hold_no_drain(others: list[str], active: int, inactive: int, left: int) -> None:
+    assert draining_table([*CHECKS, *others], active, inactive) == left
 
 
 class Slow(FakeKernel):

@@ -164,7 +164,7 @@ def _wait(application: Application, table: IPVSTable, target: _Target, timeout: 
     deadline = application.clock() + timeout
     before, warned = -1, False
     while True:
-        current = connections_of(table, target.service.key, target.destination)
+        current = connections_of(table.statistics_for_drains, target.service.key, target.destination)
         if current is None:
             return None
         row, now = current

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from pyminuteman._util.strings import counted
 from pyminuteman.cli import exit_codes
@@ -18,14 +18,17 @@ from pyminuteman.ipvs import (
     NoSuchService,
     ServiceKey,
 )
+from pyminuteman.ipvs.half_open import Statistics
 
 _POLL_SECONDS = 1.0
 
 
-def connections_of(table: IPVSTable, key: ServiceKey, destination: Destination) -> tuple[Destination, Connections] | None:
+def connections_of(
+    read: Callable[[ServiceKey], Statistics], key: ServiceKey, destination: Destination
+) -> tuple[Destination, Connections] | None:
     """The destination as it is now, and its connections; None when it, or its service, is gone."""
     try:
-        (service,) = table.statistics(key).values()
+        (service,) = read(key).values()
     except NoSuchService:
         return None
     matches = ((row, stats.connections) for row, stats in service.destinations.items() if row.key == destination.key)
@@ -68,5 +71,5 @@ def _lines(left: Iterable[tuple[ServiceKey, Destination, float]]) -> list[str]:
 
 
 def _count(table: IPVSTable, key: ServiceKey, destination: Destination) -> int:
-    current = connections_of(table, key, destination)
+    current = connections_of(table.statistics, key, destination)
     return current[1].active + current[1].inactive if current else 0

@@ -1,0 +1,77 @@
+"""Reads this node's tables while something is drained, and keeps its :mod:`~pyminuteman.controller.operators.drain_reports`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from math import inf
+from typing import Final, NoReturn
+
+import trio
+
+from pyminuteman.controller.controller import Controller
+from pyminuteman.controller.kernel.reconciler import Reconciler
+from pyminuteman.controller.operators import drain_reports
+
+_POLL_MIN_SECONDS: Final = 1.0
+_POLL_MAX_SECONDS: Final = 30.0
+"""Each poll reads the whole table, and operators mostly wait on recent drains."""
+_READING_SHARE: Final = 0.2
+"""A long list of connections is slow to read, and gets at most this share of the time."""
+
+
+class DrainWatch:
+    """The drain reports of one node. ``changed`` is called when :attr:`reports` are to be published again."""
+
+    def __init__(
+        self,
+        controller: Controller,
+        reconcilers: Mapping[str, Reconciler],
+        clock: Callable[[], float],
+        changed: Callable[[], object],
+    ) -> None:
+        self.reports: dict[str, bytes] = {}
+        self._controller = controller
+        self._reconcilers = reconcilers
+        self._clock = clock
+        self._changed = changed
+        self._wake = trio.Event()
+
+    def wake(self) -> None:
+        """Note that the drains have changed, or what they cover."""
+        self._wake.set()
+
+    async def run(self, ready: trio.Event) -> NoReturn:
+        """Report on drains when they change, and while connections remain here."""
+        await ready.wait()  # before the first refresh a drain covers no backend, and would look finished
+        while True:
+            self._wake = trio.Event()
+            began = trio.current_time()
+            seconds = await self._report()
+            with trio.move_on_after(max(seconds, (trio.current_time() - began) / _READING_SHARE)):
+                await self._wake.wait()
+
+    async def _report(self) -> float:
+        """Update the reports, and return the seconds until the next poll."""
+        now = self._clock()
+        drains = {
+            target: drain
+            for target, drain in self._controller.overrides.drains.items()
+            if now - drain.at < drain_reports.REPORTED_SECONDS
+        }
+        tables = []
+        for reconciler in tuple(self._reconcilers.values()) if drains else ():
+            tables.append(await reconciler.statistics_for_drains())
+            if reconciler.status.services and not tables[-1]:
+                return _POLL_MIN_SECONDS  # the statistics are unavailable
+        left = {target for target in drains if self._controller.has_connections(target, tables)}
+        reports = {
+            drain_reports.report_key(target): drain_reports.report(drain, connected=target in left)
+            for target, drain in drains.items()
+        }
+        if reports != self.reports:
+            self.reports = reports
+            self._changed()
+        if not left:
+            return inf
+        age = now - max(drains[target].at for target in left)
+        return min(_POLL_MAX_SECONDS, max(_POLL_MIN_SECONDS, age / 10))
