@@ -3,6 +3,9 @@
 The own entry ``restarting/daemon`` keeps the others from taking the silence for a host failure. ``restarting/host`` takes this
 host's backends out, and leaves its VIPs alone. Like all own entries they expire a lease after the node went missing; a node
 that never returns then counts as dead. A killed daemon or failed host announces nothing.
+
+A node whose kernel will have no VIPs says so in the register ``table-gone/NODE``, so that drains do not wait for it. That is a
+shared value, because it must outlast the lease and reach the nodes that are away at the time.
 """
 
 from __future__ import annotations
@@ -15,7 +18,9 @@ from typing import Final
 import trio
 
 from pyminuteman.controller.controller import RESTARTING, SHUTTING_DOWN
+from pyminuteman.controller.operators.leftovers import table_gone_key
 from pyminuteman.kv import Store, StoreError
+from pyminuteman.kv.operations import Assign, Remove
 from pyminuteman.membership import Membership
 
 _ANNOUNCE_SECONDS: Final = 0.3
@@ -57,6 +62,13 @@ async def announce_shutdown(membership: Membership, store: Store) -> None:
     _log.info("the host is shutting down")
     with suppress(StoreError), trio.move_on_after(_ANNOUNCE_SECONDS):  # the failure detector is the fallback
         await store.put_own(SHUTTING_DOWN, b"%d" % membership.me.epoch)
+    await announce_table_gone(membership, store)
+
+
+async def announce_table_gone(membership: Membership, store: Store) -> None:
+    """Tell the other nodes that this host forwards nothing until its daemon starts again."""
+    with suppress(StoreError), trio.move_on_after(_ANNOUNCE_SECONDS):  # drains then wait, as after a crash
+        await store.update(table_gone_key(store.me), Assign(membership.me.epoch.to_bytes(8)))
 
 
 async def clear_restart(store: Store, ready: trio.Event) -> None:
@@ -66,5 +78,7 @@ async def clear_restart(store: Store, ready: trio.Event) -> None:
         with suppress(StoreError):
             await store.delete_own(RESTARTING)
             await store.delete_own(SHUTTING_DOWN)
+            if store.read(table_gone_key(store.me)) is not None:
+                await store.update(table_gone_key(store.me), Remove())
             return
         await trio.sleep(_RETRY_SECONDS)

@@ -10,6 +10,7 @@ import trio
 
 from pyminuteman.api.views import drains_view
 from pyminuteman.controller.operators import leftovers
+from pyminuteman.controller.restart import announce_table_gone, clear_restart
 from pyminuteman.ipvs import Destination
 from pyminuteman.kv import SharedKey
 from pyminuteman.vips.model import BackendKey
@@ -144,3 +145,50 @@ async def test_a_handshake_is_awaited_until_it_is_abandoned(tmp_path: Path) -> N
         assert await awaited(one, 3) == ["n2"]
         client.kernel.connections = [f"{handshake} 54"]
         assert await awaited(one, 3) == []
+
+
+@pytest.mark.parametrize("count", [2, 3])
+@pytest.mark.parametrize("end", ["flush", "shutdown", "shutdown whose silence nobody sees"])
+@on_virtual_clock
+async def test_a_clean_end_blocks_no_drain_but_a_crash_of_the_next_run_does(tmp_path: Path, count: int, end: str) -> None:
+    async with hosts(count, tmp_path) as (cluster, (one, two, *_)):
+        if end == "flush":
+            await announce_table_gone(two.runner.membership, two.runner.store)
+        else:
+            await two.commands.announce_shutdown()
+        await trio.sleep(0.1)
+        await two.stop()
+        await one.commands.drain(SERVER, **ANN)
+        assert await awaited(one, 5) == ([] if end == "flush" else ["n2"]), "a host's programs outlive its daemon"
+        if end == "shutdown":
+            cluster.silent.add(2)
+            await trio.sleep(5)
+            cluster.silent.clear()
+            assert await awaited(one, 10) == [], "another machine has its address"
+        assert await awaited(one, 90) == [], "its lease has ended"
+        one = await restarted(cluster, one)
+        one.source.push([vip(WEB, 9)])
+        assert await awaited(one, 15) == []
+        await one.commands.undrain(SERVER, **ANN)
+        two = await restarted(cluster, two)
+        await two.stop()
+        await one.commands.drain(SERVER, **ANN)
+        assert await awaited(one, 15) == ["n2"]
+
+
+@pytest.mark.parametrize("returns", [False, True])
+@on_virtual_clock
+async def test_the_note_of_a_clean_end_goes_when_its_node_returns_or_is_forgotten(tmp_path: Path, returns: bool) -> None:
+    async with hosts(2, tmp_path) as (cluster, (one, two)):
+        await two.commands.announce_shutdown()
+        await trio.sleep(0.1)
+        await two.stop()
+        await trio.sleep(20)
+        assert one.runner.store.shared(leftovers.TABLE_GONE)
+        if returns:
+            two = await restarted(cluster, two)
+            await clear_restart(two.runner.store, two.runner.ready)
+        else:
+            await forget(one, "n2")
+        await trio.sleep(5)
+        assert not one.runner.store.shared(leftovers.TABLE_GONE)

@@ -71,6 +71,7 @@ class Refusing:
 
     def __init__(self, store: GossipStore) -> None:
         self.store, self.refusals = store, 2
+        self.me, self.read = store.me, store.read
 
     async def delete_own(self, key: str) -> bool:
         if self.refusals:

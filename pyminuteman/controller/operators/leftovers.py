@@ -1,6 +1,6 @@
 """Removes the shared values of nodes that are gone, since the store has room for only so many. Pure.
 
-1. A node that has left or is forgotten loses its drain, and the serials of its pushes.
+1. A node that has left or is forgotten loses its drain, the serials of its pushes, and the note that its table is gone.
 2. So does a node that is replaced, but its drain passes to the node in its place: the operator has drained the host.
 3. A node that is merely dead keeps its drain, because it may come back.
 4. One that has left keeps it while a VIP lists a backend on its host. The register ``left-drained/NODE`` marks such a drain,
@@ -23,6 +23,12 @@ from pyminuteman.kv.store import Store
 PUSHED: Final = "pushed/"
 """The prefix of the registers ``pushed/NODE/SOURCE``."""
 LEFT_DRAINED: Final = "left-drained/"
+TABLE_GONE: Final = "table-gone/"
+
+
+def table_gone_key(node: NodeId) -> SharedKey:
+    """The register that says that a node's run has left no VIP in its kernel. The value is the epoch of that run."""
+    return SharedKey.register(f"{TABLE_GONE}{node}")
 
 
 def left_key(node: NodeId) -> SharedKey:
@@ -39,9 +45,9 @@ def read_left(keys: Iterable[SharedKey]) -> set[NodeId]:
     return nodes
 
 
-async def remove_pushes(store: Store, is_gone: Callable[[NodeId], bool]) -> None:
-    """Remove the serials of the pushes to nodes that are gone."""
-    for key in store.shared(PUSHED):
+async def remove_notes(store: Store, is_gone: Callable[[NodeId], bool]) -> None:
+    """Remove the registers that nodes have written about themselves, if those nodes are gone."""
+    for key in (*store.shared(PUSHED), *store.shared(TABLE_GONE)):
         node = None
         with suppress(ValueError):  # a program may use the same prefix
             node = NodeId.parse(key.name.split("/")[1])
