@@ -198,6 +198,7 @@ def _member(observation: Observation, record: Record, status: MemberStatus, sinc
         backends=index.backends[record.id],
         me=record.id == observation.me.id,
         release=record.release,
+        undrained_ports=observation.undrained_ports.get(record.id, b"").decode(errors="replace").split(),
     )
 
 

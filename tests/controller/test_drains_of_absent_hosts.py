@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyminuteman.api.views import drains_view
+from pyminuteman.api.views import drains_view, members_view
 from pyminuteman.controller.operators import leftovers
 from pyminuteman.controller.restart import announce_table_gone, clear_restart
-from pyminuteman.ipvs import Destination
+from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.kv import SharedKey
 from pyminuteman.vips.model import BackendKey
 from tests.controller.kernel_rig import WEB, vip
@@ -151,7 +151,8 @@ async def test_a_handshake_is_awaited_until_it_is_abandoned(tmp_path: Path) -> N
 @pytest.mark.parametrize("end", ["flush", "shutdown", "shutdown whose silence nobody sees"])
 @on_virtual_clock
 async def test_a_clean_end_blocks_no_drain_but_a_crash_of_the_next_run_does(tmp_path: Path, count: int, end: str) -> None:
-    async with hosts(count, tmp_path) as (cluster, (one, two, *_)):
+    async with hosts(count, tmp_path) as (cluster, nodes):
+        one, two, *_ = nodes
         if end == "flush":
             await announce_table_gone(two.runner.membership, two.runner.store)
         else:
@@ -186,9 +187,35 @@ async def test_the_note_of_a_clean_end_goes_when_its_node_returns_or_is_forgotte
         await trio.sleep(20)
         assert one.runner.store.shared(leftovers.TABLE_GONE)
         if returns:
-            two = await restarted(cluster, two)
-            await clear_restart(two.runner.store, two.runner.ready)
+            back = await restarted(cluster, two)
+            await clear_restart(back.runner.store, back.runner.ready)
         else:
             await forget(one, "n2")
         await trio.sleep(5)
         assert not one.runner.store.shared(leftovers.TABLE_GONE)
+
+
+@on_virtual_clock
+async def test_the_drain_of_a_node_covers_its_ports_only_with_the_setting(tmp_path: Path) -> None:
+    async with hosts(2, tmp_path) as (_, (one, two)):
+        port, controller = ServiceKey.tcp("10.0.0.2", 8000), two.runner.controller
+
+        async def left_open() -> list[list[str]]:
+            return [member.undrained_ports for member in members_view(await one.status.observe()).members]
+
+        controller.host_ports = lambda: {port: vip(WEB, 9).key}
+        two.kernel.connect(port, ROW, active=1)
+        await one.commands.drain(two.id, **ANN)
+        assert await awaited(one, 3) == []
+        assert await left_open() == [[], ["10.0.0.2:8000"]]
+        assert two.kernel.weights(port) == {9: 1}
+        controller.drains_ports = lambda: True
+        two.configure()
+        assert await awaited(one, 200) == ["n2"], "the drain time of the VIP does not limit it"
+        assert await left_open() == [[], []]
+        assert (two.kernel.weights(port), two.kernel.weights(WEB)) == ({2: 1, 9: 0}, {9: 1})
+        two.kernel.connect(port, ROW, active=0)
+        assert await awaited(one, 31) == []
+        await one.commands.undrain(two.id, **ANN)
+        await trio.sleep(5)
+        assert two.kernel.weights(port) == {9: 1}

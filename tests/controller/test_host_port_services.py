@@ -115,3 +115,21 @@ def test_the_service_of_another_program_is_left_alone() -> None:
     run.desired.set_host_ports({})
     run.sync()
     assert run.has_port()
+
+
+def test_the_end_of_a_drain_is_no_loss_even_if_no_backend_is_left() -> None:
+    run = Run(FakeKernel())
+    run.desired.put(WEB, [Claim(VIP(WEB, [Backend("10.0.1.1", 8080, 0)]))])
+    for are_drained in True, False:
+        run.desired.set_host_ports({PORT: WEB}, are_drained=are_drained)
+        assert run.sync().losses.held is None
+        assert [row.port for row in run.table[PORT] if row.weight] == [PORT.port] * are_drained
+
+
+def test_a_drained_udp_port_keeps_its_backends_without_a_weight() -> None:
+    run, dns, port = Run(FakeKernel()), VIPKey.parse("udp://dns@docker:53"), ServiceKey.udp("10.0.0.1", 53)
+    run.desired.put(dns, [Claim(VIP(dns, BACKENDS))])
+    for are_drained in False, True, False:
+        run.desired.set_host_ports({port: dns}, are_drained=are_drained)
+        run.sync()
+        assert [row.weight for row in run.table[port]] == [int(not are_drained)] * len(BACKENDS)

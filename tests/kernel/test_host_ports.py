@@ -96,9 +96,9 @@ class Site(BalancedHost):
         self.cluster.wait_until(lambda: self.cluster.ask(HOST, "/v1/backends")["vips"], "it has its VIPs", PATIENCE_SECONDS)
 
     @contextlib.contextmanager
-    def stopped(self) -> Iterator[None]:
-        self.cluster.signal(HOST, signal.SIGTERM)
-        self.cluster.wait_ended(HOST)
+    def stopped(self, number: int = signal.SIGTERM) -> Iterator[None]:
+        self.cluster.signal(HOST, number)
+        self.cluster.wait_ended(HOST, PATIENCE_SECONDS)
         try:
             yield
         finally:
@@ -114,6 +114,7 @@ def talk(client: socket.socket) -> str:
 def site(tmp_path_factory: pytest.TempPathFactory, packet_filter: str) -> Iterator[Site]:
     # Without checks, nothing but the second chance can keep a client away from a bad backend.
     settings = {"health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16", "ipvs.drain_seconds": "1"}
+    settings["host.drain_ports"] = "true"
     starter = ("-c", f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()")
     with (
         DaemonCluster(SIZE, tmp_path_factory.mktemp(packet_filter), settings=settings, ipv6=True, starter=starter) as cluster,
@@ -248,7 +249,8 @@ def test_only_a_listed_backend_gets_a_port_that_is_open(site: Site) -> None:
 def test_a_missing_vip_and_a_routed_one_are_reported(site: Site) -> None:
     port = site.new_port()
     site.claim(4, port, (FIRST,), 'forward = "route"')
-    site.reload({"6000": "udp://wbe@docker:80", "6001": f"tcp://{VIPS[4]}:{port}"})
+    site.reload({"6000": "udp://wbe@docker:80", "6001": f"tcp://{VIPS[4]}:{port}", "6002": "tcp://11.0.0.11:7000"})
+    site.wait(lambda: f"did you mean {WEB}?" in site.problems())
     site.wait(lambda: "no such VIP" in site.problems() and "route or tunnel" in site.problems())
     assert site.answers((site.address(HOST, 4), 6001)) == {REFUSED}
     with site.socket(OUTSIDE, 4, socket.SOCK_DGRAM) as client:
@@ -296,6 +298,59 @@ def test_operators_see_the_port_and_a_drain_waits_for_its_connections(site: Site
         assert "connections" in waited.stderr
     assert site.minuteman("drain", "backend", backend, "--yes", "--wait", "30").returncode == 0
     assert site.minuteman("undrain", "backend", backend, "--yes").returncode == 0
+
+
+@pytest.mark.parametrize(("version", "scheduler"), [(4, "dh"), (6, "rr")])
+@pytest.mark.iptables
+def test_a_drained_port_refuses_at_once_and_keeps_its_connections(site: Site, version: int, scheduler: str) -> None:
+    port = site.new_port()
+    site.serve(FIRST, version, port)
+    site.claim(version, port, (FIRST,), f'scheduler = "{scheduler}"')
+    at = site.open(f"tcp://{place(VIPS[version], port)}", version)
+    site.wait(lambda: site.retries(at))
+
+    def connected() -> list[str]:
+        return [node for drain in site.cluster.ask(HOST, "/v1/drains")["drains"] for node in drain["connected"]]
+
+    def repeated_syns() -> str:
+        return site.run(OUTSIDE, "nstat", "-asz", "TcpExtTCPSynRetrans")
+
+    with site.connect(at) as held:
+        site.cluster.post(HOST, "/v1/drain", {"node": f"n{HOST}"})
+        site.wait(lambda: connected() and not site.retries(at))
+        before = repeated_syns()
+        for client in CONTAINER, HOST, *[OUTSIDE] * 5:
+            assert site.answers(at, client) == {REFUSED}
+        assert repeated_syns() == before
+        assert site.answers((VIPS[version], port), HOST) == {f"n{FIRST}"}
+        assert talk(held) == f"n{FIRST}"
+        assert connected()
+    site.wait(lambda: not connected())
+    site.cluster.post(HOST, "/v1/undrain", {"node": f"n{HOST}"})
+    site.wait(lambda: site.answers(at) == {f"n{FIRST}"})
+
+
+def test_leaving_gives_the_port_back_even_if_a_client_stays(site: Site) -> None:
+    port = site.new_port()
+    site.serve(FIRST, 4, port)
+    site.claim(4, port, (FIRST,), 'drain = "10m"')
+    at = site.open(f"tcp://{VIPS[4]}:{port}")
+    with site.connect(at) as held, site.stopped(signal.SIGUSR2):
+        with pytest.raises(ConnectionResetError):
+            held.recv(1)
+        assert not site.is_listed(at)
+        site.serve(HOST, 4, at[1])
+        assert site.answers(at) == {f"n{HOST}"}
+        assert site.answers((VIPS[4], 7000), HOST) == BOTH
+
+
+def test_undoing_the_set_up_gives_the_port_of_a_stopped_daemon_back(site: Site) -> None:
+    at = site.open(WEB)
+    with site.stopped():
+        undone = site.minuteman("doctor", "--undo", "--config", str(site.cluster.directory(HOST) / "config.toml"))
+        assert place(*at) in undone.stderr
+        site.serve(HOST, 4, at[1])
+        assert site.answers(at) == {f"n{HOST}"}
 
 
 def test_a_program_opens_a_port(site: Site, tmp_path: Path) -> None:

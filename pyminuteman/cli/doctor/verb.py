@@ -25,6 +25,7 @@ from pyminuteman.cli.doctor.config import (
     suggest_sources,
     unless_missing,
 )
+from pyminuteman.cli.doctor.host_ports import undo_host_ports
 from pyminuteman.cli.options import PATH, Number, Seconds, examples, netns, output
 from pyminuteman.cli.terminal import clean, err, out, out_json, wants_color
 from pyminuteman.config.settings import Configuration
@@ -105,7 +106,7 @@ def doctor_command(application: Application, /, **options: Any) -> int:
         raise configuration
     check_options = host_check_options(_merged(options, configuration if isinstance(configuration, Configuration) else None))
     if options["undoing"]:
-        undone = undo(check_options)
+        undone = [*undo_host_ports(check_options.state_directory, check_options.netns), *undo(check_options)]
         err([f"undone: {name}" for name in undone] or "there was nothing to undo")
         return exit_codes.OK
     done = fix(check_options) if options["fixing"] else []
