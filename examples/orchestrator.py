@@ -13,6 +13,7 @@ program alone. Name it with ``--source``.
 import argparse
 import asyncio
 import contextlib
+import ctypes
 import fcntl
 import os
 import signal
@@ -29,13 +30,23 @@ from pyminuteman.node import Node, NotDrained, NotReady
 if TYPE_CHECKING:
     from pyminuteman.api.async_client import AsyncDaemonClient
 
+PIDFD_SEND_SIGNAL, PIDFD_OPEN = 424, 434
+
+
+def system_call(*arguments: int | None) -> int:
+    """Call Linux directly, because conda's Python has neither ``os.pidfd_open`` nor ``signal.pidfd_send_signal``."""
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*arguments)
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+
 
 class Process:
     """A running copy. It need not be our child, because an earlier run may have started it."""
 
     def __init__(self, pid: int, child: "subprocess.Popen[bytes] | None" = None) -> None:
         self.pid, self.child = pid, child
-        self.handle = os.pidfd_open(pid)  # unlike the number, it never comes to mean another process
+        self.handle = system_call(PIDFD_OPEN, pid, 0)  # unlike the number, it never comes to mean another process
 
     @classmethod
     def start(cls, command: list[str], mark: Path) -> "Process":
@@ -56,7 +67,7 @@ class Process:
     def send(self, number: int) -> None:
         """Send a signal, unless it has ended."""
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self.handle, number)
+            system_call(PIDFD_SEND_SIGNAL, self.handle, number, None, 0)
 
     async def wait(self) -> str:
         """Wait until it ends, and say how it did."""

@@ -29,7 +29,7 @@ _PROBE: Final = ("192.0.2.255", 1)
 
 
 class IPVSStep:
-    """The set-up step for IPVS itself: querying it makes the kernel load the module."""
+    """The set-up step for IPVS itself: querying it makes a kernel after Linux 5.15 load the module."""
 
     name = "ipvs"
 

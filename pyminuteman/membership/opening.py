@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from pyminuteman._system.fips import require_blake2
 from pyminuteman._util.arguments import check_kind, check_list
 from pyminuteman._util.nurseries import open_background
 from pyminuteman._util.portal.opening import for_any_caller
@@ -95,6 +96,7 @@ async def open_membership(
         MembershipError: The C module cannot be loaded, or libcrypto cannot seal a datagram; the text says what to do.
         OSError: The port is taken, or binding it is not permitted.
     """
+    require_blake2()
     check_kind("name", name, str, "a text")
     check_kind("config", config, MembershipConfig | None, "a MembershipConfig, such as MembershipConfig.wan()")
     check_kind("keyring", keyring, Keyring | None, 'a Keyring, such as Keyring(load_key_file(path), cluster="minuteman")')

@@ -13,6 +13,7 @@ from typing import Any
 
 import trio
 
+from pyminuteman._system.fips import require_blake2
 from pyminuteman._util.arguments import check_kind, check_list
 from pyminuteman._util.portal.opening import for_any_caller
 from pyminuteman.addresses import Address, Contact, Endpoint, Network
@@ -88,6 +89,7 @@ async def open_node(
         AnotherNode: A daemon or another node balances in this network namespace, and has not ended within 10 s.
         OSError: The port is taken.
     """
+    require_blake2()
     check_list("contacts", str(contacts) if isinstance(contacts, Endpoint) else contacts, "10.0.0.1")
     check_list("networks", networks, "10.200.0.0/16")
     check_kind("token", token, str | None, "the text that 'minuteman token' prints")

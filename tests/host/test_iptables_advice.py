@@ -72,7 +72,7 @@ def test_many_vips_get_advice_that_is_no_failure(services: list[ServiceKey], par
     ("program", "refusal", "fix"),
     [
         ("/usr/sbin/nft", "", 'nftables works here: make sure that host.masquerade is not "iptables"'),
-        (None, "there is no nft", "install nftables (apt-get install nftables), make sure"),
+        (None, "there is no nft", "install nftables (apt-get install nftables, or dnf install nftables), make sure"),
         ("/usr/sbin/nft", "Not supported", "does not work here (Not supported); use a kernel"),
     ],
 )

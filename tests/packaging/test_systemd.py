@@ -93,7 +93,7 @@ def test_the_exit_codes_that_are_final_are_those_of_the_command() -> None:
     final = {exit_codes.USAGE, exit_codes.LEFT, exit_codes.NOT_PERMITTED, exit_codes.CONFIGURATION}
     line = re.search(r"^RestartPreventExitStatus=(.*)$", (SYSTEMD / "minuteman.service").read_text(), re.MULTILINE)
     assert line
-    assert {int(word) for word in line[1].split()} == final
+    assert {int(word) for word in line[1].split()} == final | {203}  # systemd's own EXIT_EXEC
 
 
 def test_the_template_differs_only_where_it_must() -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from pyminuteman._system.fips import require_blake2
 from pyminuteman._util.strings import counted
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.check_config.foresight import file_remarks, host_remarks
@@ -35,6 +36,7 @@ def check_config_command(path: Path, overrides: dict[str, str], form: str, draft
 
     With -o json, it prints the whole configuration, including defaults and without secrets.
     """
+    require_blake2()
     config = load(path, overrides)
     mistakes, warnings = file_remarks(config, draft)
     remarks = (*all_remarks(config), *host_remarks(config), *warnings, *mistakes)

@@ -12,6 +12,7 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
+from pyminuteman._system.fips import require_blake2
 from pyminuteman._util.strings import counted
 from pyminuteman.addresses import GOSSIP_PORT, Endpoint, parse_contact
 from pyminuteman.cli import exit_codes
@@ -101,6 +102,7 @@ def doctor_command(application: Application, /, **options: Any) -> int:
         raise click.UsageError("give --fix or --undo, not both")
     if options["insecure"] and options["key_file"]:
         raise click.UsageError("give --key-file or --insecure, not both")
+    require_blake2()
     path, configuration = _configuration(options)
     if isinstance(configuration, ConfigurationError) and (options["fixing"] or options["undoing"]):
         raise configuration

@@ -7,6 +7,7 @@ import os
 import pwd
 import re
 import subprocess
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -23,6 +24,8 @@ DROP_INS: Final = Path("/etc/systemd/system/minuteman.service.d")
 IPTABLES_LOCK: Final = Path("/etc/tmpfiles.d/minuteman-iptables.conf")
 RESOLVED_DROP_IN: Final = DROP_INS / "resolved.conf"
 SYSCTLS: Final = Path("/etc/sysctl.d")
+_HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108 - they are only compared
+"""What the unit's ProtectHome and PrivateTmp hide from the daemon (systemd.exec(5))."""
 _SYSTEMCTL_SECONDS: Final = 120.0
 """Longer than the unit's TimeoutStartSec."""
 
@@ -152,8 +155,19 @@ def systemd(*command: str) -> None:
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Stopped(f"'{' '.join(command)}' failed: {error}") from None
     if done.returncode:
-        raise Stopped(
-            f"'{' '.join(command)}' failed: {done.stderr.strip()}\n"
-            "See 'journalctl -u minuteman', and then run this command again. The unit comes with the Debian package; "
-            "without it, start the daemon with 'minuteman run'"
-        )
+        raise Stopped(f"'{' '.join(command)}' failed: {done.stderr.strip()}\n{_advice_on_failure()}")
+
+
+def _advice_on_failure() -> str:
+    advice = (
+        "See 'journalctl -u minuteman', and then run this command again. The unit comes with the Debian package; "
+        "without it, start the daemon with 'minuteman run'"
+    )
+    for path in (Path(name).resolve() for name in (sys.base_prefix, sys.prefix)):
+        if any(map(path.is_relative_to, _HIDDEN)):
+            return (
+                f"{advice}.\nThis command's Python is in {path}, and the service cannot see home or temporary directories. "
+                "Install it again in /opt/minuteman, with a Python from /usr or /opt. "
+                "uv puts one there with: uv python install --install-dir /opt/python 3.12"
+            )
+    return advice

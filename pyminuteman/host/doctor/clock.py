@@ -66,7 +66,7 @@ def check_synchronised() -> Finding:
         return Finding("clock.synchronised", Severity.INFO, "the clock's synchronisation status could not be read", _WHY_SYNC)
     if state == _TIME_ERROR or timex.status & _STA_UNSYNC:
         what = "the clock of this machine is not synchronised (adjtimex)"
-        fix = "apt-get install chrony, or: timedatectl set-ntp true"
+        fix = "apt-get install chrony, or dnf install chrony, or: timedatectl set-ntp true"
         return Finding("clock.synchronised", Severity.WARNING, what, _WHY_SYNC, fix)
     what = f"the clock is synchronised, within {timex.maxerror / 1000:.0f} ms at most"
     return Finding("clock.synchronised", Severity.OK, what, _WHY_SYNC)

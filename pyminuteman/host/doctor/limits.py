@@ -245,7 +245,7 @@ def _vip_count(content: Listed) -> int:
 
 def _way_to_nftables(parts: Parts, netns: str | None) -> str:
     if find("nft") is None:
-        return f"install nftables (apt-get install nftables), {_MOVE_TO_NFTABLES}"
+        return f"install nftables (apt-get install nftables, or dnf install nftables), {_MOVE_TO_NFTABLES}"
     if refusal := NftEngine(netns).probe(parts):
         return f"nftables would be faster, but does not work here ({refusal}); use a kernel that has nf_tables with NAT"
     return f"nftables works here: {_MOVE_TO_NFTABLES}"
