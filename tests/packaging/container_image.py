@@ -7,7 +7,9 @@ program.
 
 from __future__ import annotations
 
+import json
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -31,6 +33,18 @@ pytestmark = needs(why_no_dockerd())
 PAGE = ROOT / "docs/how-to/run-in-a-container.md"
 AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 SECONDS = 180.0
+# An engine needs CAP_NET_ADMIN, and one without a bridge deletes docker0. So it stays in an empty network, and runc gets the
+# machine's. A container without a namespace in its config.json inherits that of runc (OCI runtime specification).
+RUNTIME = """#!/bin/sh -e
+for word; do
+    if [ "$before" = --bundle ]; then
+        config=$({jq} 'del(.linux.namespaces[] | select(.type == "network"))' "$word/config.json")
+        printf '%s' "$config" >"$word/config.json"
+    fi
+    before=$word
+done
+exec {online} runc "$@"
+"""
 HOST = """
 mkdir /run/upper /run/work /run/lib
 mount -t overlay none -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
@@ -45,19 +59,22 @@ ip route add default via 192.0.2.1
 
 @contextmanager
 def builder(directory: Path) -> Iterator[list[str]]:
-    """The prefix for commands of an engine that changes nothing in this machine's network: it has no bridge and no rules."""
+    """The prefix for commands of an engine that cannot change this machine's network. Only its containers run there."""
     address, log = f"unix://{directory}/d.sock", directory / "log"
-    (directory / "daemon.json").write_text("{}")
+    runtime = directory / "runtime"
+    runtime.write_text(RUNTIME.format(online=shlex.join(online()), jq=tool("jq")))
+    runtime.chmod(0o755)
+    settings = {"runtimes": {"online": {"path": str(runtime)}}, "default-runtime": "online"}
+    (directory / "daemon.json").write_text(json.dumps(settings))
     options = "--bridge none --iptables=false --ip-forward=false --storage-driver vfs --default-ulimit nofile=1024:1024"
     places = f"-H {address} --config-file {directory}/daemon.json --data-root {directory}/data"
-    script = (
-        f"mount -t tmpfs none /run; [ ! -d /etc/docker ] || mount -t tmpfs none /etc/docker; exec dockerd {options} {places}"
-    )
-    apart = [*online(), "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    places += f" --exec-root /run/builder --pidfile {directory}/pid"
+    script = f"[ ! -d /etc/docker ] || mount -t tmpfs none /etc/docker; exec dockerd {options} {places}"
+    apart = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     with log.open("wb") as output, subprocess.Popen([*apart, "sh", "-ec", script], stdout=output, stderr=output) as process:
         try:
             until(lambda: "API listen" in log.read_text(), log.read_text, SECONDS)
-            yield ["env", f"DOCKER_HOST={address}"]
+            yield ["env", f"DOCKER_HOST={address}", "DOCKER_BUILDKIT=0"]  # BuildKit would not use that runtime
         finally:
             process.kill()
     run("rm", "-rf", "--one-file-system", directory / "data")
