@@ -27,6 +27,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, Final, Self, cast
 
+from pyminuteman._system.state_files import remove_spare
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.ipvs import IPVSTable, NetlinkBackend, Scope
@@ -109,6 +110,8 @@ class DaemonCluster:
             self._reader.join(_END_SECONDS)
             cast("IO[bytes]", self._starter.stdout).close()
         self.namespaces.close()
+        for node in range(self.size):
+            remove_spare(self.directory(node))  # a killed daemon leaves it in /run
 
     # Paths and addresses
 

@@ -99,7 +99,7 @@ def _try_ipvs() -> str | None:
     try:
         fresh_network_namespace()
     except OSError as error:
-        return f"no right to make a network namespace ({error})"
+        return f"no right to make a network namespace ({error}; try it as root, or with sudo)"
     if not pathlib.Path("/proc/thread-self/net/ip_vs").exists():
         modprobe = shutil.which("modprobe", path=search_path())
         if modprobe:

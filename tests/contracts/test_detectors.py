@@ -199,18 +199,22 @@ def endpoint(of: Endpoint) -> Any:
 Moment = tuple[float, list[tuple[Any, ...]]]
 
 
+def acted_on(detector: InPython | InC, answers: list[Answer], now: float) -> list[Answer]:
+    """Drop silent neighbours at once, as a node does. Only the thread in C can meet an event before that, and starts over."""
+    for answer in answers:
+        if answer[0] == "silent":
+            list(detector.do("unwatch", answer[1][-1], now))
+    return answers
+
+
 def run(detector: InPython | InC, script: Sequence[Moment]) -> Iterator[tuple[float, Counter[Answer], dict[bytes, Answer]]]:
-    """At each moment, what was said. Whom it calls silent is watched no longer, as the node has it."""
+    """At each moment, what was said."""
     now = START
     for pause, events in script:
         now = round(now + pause, 6)
-        answers = list(detector.answers(now))
+        answers = acted_on(detector, list(detector.answers(now)), now)
         for name, number, *more in events:
-            answers += detector.do(name, number, now, *more)
-            answers += detector.answers(now)
-        for answer in answers:
-            if answer[0] == "silent":
-                list(detector.do("unwatch", answer[1][-1], now))
+            answers += acted_on(detector, [*detector.do(name, number, now, *more), *detector.answers(now)], now)
         yield now, Counter(answers), detector.watched(now)
 
 
@@ -235,6 +239,7 @@ _QUIET: list[Moment] = [(0.01, [])] * 60
 @settings(max_examples=300)
 @given(st.lists(_moment, max_size=60))
 @example(_QUIET)
+@example([(0.05, [("suspect", 3)]), (0.15, [("forgive", 1, 1), ("suspect", 3)])])
 @example([(0.05, [("heartbeat", 1 + at % 5, 1, 0, 0, 300)]) for at in range(40)])
 @example([(0.01, [("heartbeat", number, 1 + at % 9, 0, 0, 0) for number in (1, 2, 3)]) for at in range(80)])
 @example([(0.05, [("heard_indirectly", 1, probe) for probe in range(1, 200)]) for _ in range(60)])
