@@ -10,7 +10,8 @@ from pyminuteman.api.traffic_metrics import traffic
 from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
+from pyminuteman.controller.kernel.sync import KernelSync
+from pyminuteman.controller.kernel.sync_steps import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.ipvs import IPVSTable, Service, ServiceKey
 from pyminuteman.ipvs.records import Command

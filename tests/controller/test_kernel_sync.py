@@ -9,7 +9,8 @@ from random import Random
 import pytest
 
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
+from pyminuteman.controller.kernel.sync import KernelSync
+from pyminuteman.controller.kernel.sync_steps import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.ipvs import Destination, IPVSTable, Protocol, Service, ServiceKey, Timeouts
 from pyminuteman.ipvs.records import Command

@@ -6,7 +6,7 @@ from typing import Any
 
 from pyminuteman.controller.kernel.held_back import Losses
 from pyminuteman.controller.kernel.reporter import StatusReporter
-from pyminuteman.controller.kernel.sync import SyncResult
+from pyminuteman.controller.kernel.sync_steps import SyncResult
 from pyminuteman.ipvs import ApplyReport, NotConverged, NotPermitted, Service, ServiceKey
 from pyminuteman.ipvs.plan import AddService, Plan
 from pyminuteman.ipvs.shrinkage import Shrinkage
