@@ -60,6 +60,11 @@ def canonical_address(address: Address) -> str:
     return _shared_address(parse_address(address)[1])
 
 
+def address_family(address: str) -> int:
+    """Internal. :data:`IPV4` or :data:`IPV6`, for an address that is known to be valid. It is far cheaper than parsing."""
+    return IPV6 if ":" in address else IPV4
+
+
 def format_address(packed: bytes) -> str:
     """Print 4 or 16 bytes as an address, IPv6 in the short form of RFC 5952."""
     return inet_ntop(IPV4 if len(packed) == 4 else IPV6, packed)  # noqa: PLR2004 - the size of an IPv4 address

@@ -12,7 +12,7 @@ from collections.abc import Collection, Container, Iterator
 from typing import Final
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.addresses import NodeId
+from pyminuteman.addresses import NodeId, address_family
 from pyminuteman.controller.backends.owners import Owners
 from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.backends.records import DEAD_SECONDS
@@ -74,9 +74,9 @@ class AbsentHosts:
 
     def _is_only_address_of_a_vip(self, address: str) -> bool:
         vips = (vip for vip, _ in self._states.table.backends_on(address))
-        return any(_main_addresses(vip, is_ipv6=":" in address) == {address} for vip in vips)
+        return any(_main_addresses(vip, family=address_family(address)) == {address} for vip in vips)
 
 
-def _main_addresses(vip: VIP, *, is_ipv6: bool) -> set[str]:
-    of_family = (backend for backend in vip.backends if (":" in backend.agent) == is_ipv6)
+def _main_addresses(vip: VIP, *, family: int) -> set[str]:
+    of_family = (backend for backend in vip.backends if address_family(backend.agent) == family)
     return {backend.agent for backend in of_family if not backend.backup}

@@ -24,6 +24,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.addresses import address_family
 from pyminuteman.controller.backends.nudges import WAIT_SECONDS, Nudges
 from pyminuteman.controller.backends.states import BackendStates, is_watched
 from pyminuteman.controller.backends.withdrawals import Withdrawals, about_to_lose
@@ -78,7 +79,7 @@ class Chances:
         services: The VIPs whose failures are reported, by address and port. The caller keeps it up to date.
         resolutions: Those that the kernel has; likewise.
         withdrawals: The backends that the kernel has just lost; likewise.
-        dead_services: The services that are left out of the rules, each as its VIP and whether it has IPv6.
+        dead_services: The services that are left out of the rules, each as its VIP and its address family.
         counts: See :data:`COUNTERS`.
         untold: The connections to each backend that were retried since the caller last emptied this.
         nudges: The retried connections whose clients have not been nudged yet.
@@ -88,7 +89,7 @@ class Chances:
         self.services: dict[RawEndpoint, VIPKey] = {}
         self.resolutions: Mapping[VIPKey, Resolution] = {}
         self.withdrawals = Withdrawals()
-        self.dead_services: frozenset[tuple[VIPKey, bool]] = frozenset()
+        self.dead_services: frozenset[tuple[VIPKey, int]] = frozenset()
         self.counts = dict.fromkeys(COUNTERS, 0)
         self.untold: Counter[BackendKey] = Counter()
         self.nudges = Nudges()
@@ -143,7 +144,9 @@ class Chances:
 
     def reported(self) -> set[RawEndpoint]:
         """The services whose failures the rules are to report."""
-        return {service for service, key in self.services.items() if (key, ":" in service[0]) not in self.dead_services}
+        return {
+            service for service, key in self.services.items() if (key, address_family(service[0])) not in self.dead_services
+        }
 
     def review_dead_services(self) -> None:
         """Let the rules report the services again that have a backend now. Call it after a decision."""
@@ -157,8 +160,8 @@ class Chances:
             others = self._alternatives(server, keys, waiting[0].at)
             verdict = self._any_answers(others, waiting[0].at, now)
             if verdict is Verdict.BAD:  # not before a refusal, so that the outage of an idle VIP changes no rule
-                is_ipv6 = ":" in server[0]
-                self.dead_services |= {(key, is_ipv6) for key in keys if self._states.is_dead(key, is_ipv6)}
+                family = address_family(server[0])
+                self.dead_services |= {(key, family) for key in keys if self._states.is_dead(key, family)}
             while waiting and (verdict is not Verdict.UNKNOWN or now >= waiting[0].at + HOLD_SECONDS):
                 packet, attempt, _, is_icmp = waiting.pop(0)
                 is_retried = self._any_may_answer(others) if verdict is Verdict.UNKNOWN else verdict is Verdict.GOOD
@@ -208,7 +211,7 @@ class Chances:
         if key not in self._roll_calls:
             by_host = {
                 backend.agent or backend.address: backend
-                for backend in states.usable(vip, attempt.server[0])
+                for backend in states.usable(vip, address_family(attempt.server[0]))
                 if backend.agent not in states.table.own_addresses and states.table.takes_connections(key, backend.key)
             }
             backends = list(by_host.values())[:_HOSTS_MAX]
@@ -239,7 +242,7 @@ class Chances:
             return probes is not None and probes.endpoint == refuser and probes.checked_at < since
 
         vips = filter(None, map(states.table.vips.get, keys))
-        return [(vip, [one for one in states.usable(vip, refuser.address) if not has_refused(one)]) for vip in vips]
+        return [(vip, [one for one in states.usable(vip, refuser.family) if not has_refused(one)]) for vip in vips]
 
     def _any_answers(self, others: _Alternatives, since: float, now: float) -> Verdict:
         verdict = Verdict.BAD

@@ -15,6 +15,7 @@ from heapq import nlargest
 from math import inf
 from typing import Final, NamedTuple
 
+from pyminuteman.addresses import address_family
 from pyminuteman.controller.backends.comparison import (
     PAUSE_MAX_SECONDS,
     STREAK_MIN,
@@ -47,8 +48,8 @@ class _Refused(NamedTuple):
     last: float
 
 
-_Service = tuple[VIPKey, bool]
-"""A VIP, and whether this is its IPv6 side."""
+_Service = tuple[VIPKey, int]
+"""A VIP, and an address family."""
 _Named = dict[RawEndpoint, tuple[float, Lag]]
 """Backends with the time of the latest evidence, and where they stand."""
 
@@ -126,9 +127,9 @@ class Laggards:
                     suspects.setdefault(service, set()).add(server)
         lagging: dict[Pair, Lag] = {}
         self._named = set()
-        for (key, _), servers in suspects.items():
+        for (key, family), servers in suspects.items():
             vip = self._states.table.vips[key]
-            usable = {self._endpoint(vip, one): one for one in self._states.usable(vip, next(iter(servers))[0])}
+            usable = {self._endpoint(vip, one): one for one in self._states.usable(vip, family)}
             judge = self._by_samples if key.protocol is Protocol.TCP else self._by_refusals
             named = judge(servers & usable.keys(), self._peers(vip, usable), now)
             # If more than half are bad, the latest go first. Clients have met those, and should try the others.
@@ -197,7 +198,7 @@ class Laggards:
 
     def _services_at(self, server: RawEndpoint, protocol: Protocol) -> list[_Service]:
         vips = (vip for vip, _ in self._states.backends_at(BackendKey(*server)))
-        return [(vip.key, ":" in server[0]) for vip in vips if vip.key.protocol is protocol and is_compared(vip)]
+        return [(vip.key, address_family(server[0])) for vip in vips if vip.key.protocol is protocol and is_compared(vip)]
 
     def _endpoint(self, vip: VIP, backend: Backend) -> RawEndpoint:
         endpoint = place_of_backend(vip, backend, self._states.table.own_addresses)

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
+from pyminuteman.addresses import address_family
 from pyminuteman.host.nfnetlink import RawEndpoint
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
@@ -91,7 +92,7 @@ class Nudges:
         """The services of a VIP that would send a SYN to another backend than this one."""
         services = []
         for service, backends in self._backends_in_use(resolution).items():
-            if (":" in service[0]) != (":" in server[0]):
+            if address_family(service[0]) != address_family(server[0]):
                 continue
             if backends and server not in backends:
                 services.append(service)

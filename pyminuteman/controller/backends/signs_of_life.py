@@ -14,7 +14,7 @@ import trio
 
 from pyminuteman._system.forks import close_on_fork
 from pyminuteman._util.ticks import wait_for_tick
-from pyminuteman.addresses import parse_address
+from pyminuteman.addresses import address_family, parse_address
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.checks import failure_of
 from pyminuteman.ipvs import Protocol, ServiceKey, ServiceStatistics
@@ -43,7 +43,7 @@ class SignOfLife:
     is_ack: bool
 
     async def run(self) -> None:
-        family = socket.AF_INET6 if ":" in self.address else socket.AF_INET
+        family = socket.AddressFamily(address_family(self.address))
         with close_on_fork(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
             sock.setsockopt(*_RECEIVE_ERRORS[family], 1)
