@@ -28,11 +28,13 @@ from cosmic_ray.work_item import MutationSpec, TestOutcome
 from parso.tree import NodeOrLeaf
 
 ROOT = Path(__file__).resolve().parents[1]
-PACKAGES = ("controller", "vips", "health", "sources")
+PACKAGES = ("ipvs", "membership", "kv", "controller", "vips", "health", "sources")
 PYTEST = (
     *(sys.executable, "-m", "pytest", "-q", "-x", "-m", "not slow", "--tb=line", "--hypothesis-seed=0"),
     *("-p", "no:schemathesis", "-p", "no:xdist", "-p", "no:cacheprovider"),  # unused here, and slow to load
 )
+CONTRACTS = ("ipvs", "membership", "kv")
+"""These packages have some of their tests in tests/contracts."""
 MAX_BYTES = 2 << 30
 """A mutant may allocate without end."""
 UNMUTATED_SECONDS = 600.0
@@ -76,10 +78,20 @@ def sample(package: str, count: int, seed: int) -> list[MutationSpec]:
     return mutants
 
 
+def files_of(package: str) -> list[Path]:
+    """The files with a package's tests."""
+    files = sorted(Path("tests", package).glob("test_*.py"))
+    if package in CONTRACTS:
+        files += (
+            file for file in sorted(Path("tests/contracts").glob("test_*.py")) if f"pyminuteman.{package}" in file.read_text()
+        )
+    return files
+
+
 def command(package: str, module: Path) -> str:
     """The command that runs a package's quick tests. Files that are named after the module or import it come first."""
     dotted = ".".join(module.with_suffix("").parts)
-    files = sorted(Path("tests", package).glob("test_*.py"))
+    files = files_of(package)
     files.sort(key=lambda file: (module.stem not in file.stem, dotted not in file.read_text()))
     return shlex.join((*PYTEST, *map(str, files)))
 
@@ -91,7 +103,7 @@ def in_a_copy() -> Iterator[None]:
         shutil.copytree(ROOT / "pyminuteman", "pyminuteman")
         shutil.copytree(ROOT / "tests", "tests")
         shutil.copy(ROOT / "pyproject.toml", ".")
-        for other in ("contrib", "docs", "examples", "tools"):  # some tests read them
+        for other in ("benchmarks", "contrib", "csrc", "docs", "examples", "tools"):  # some tests read them
             Path(other).symlink_to(ROOT / other)
         yield
 
@@ -99,7 +111,7 @@ def in_a_copy() -> Iterator[None]:
 def time_limit(package: str) -> float:
     """Run the tests without a mutant, and return the seconds after which a mutant counts as an endless loop."""
     began = time.perf_counter()
-    outcome, output = run_tests(shlex.join((*PYTEST, f"tests/{package}")), UNMUTATED_SECONDS)
+    outcome, output = run_tests(shlex.join((*PYTEST, *map(str, files_of(package)))), UNMUTATED_SECONDS)
     if outcome is not TestOutcome.SURVIVED:
         sys.exit(f"{output}\nThe quick tests of {package} fail without a mutant, so nothing can be measured.")
     return 3 * (time.perf_counter() - began) + 10

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
@@ -18,10 +20,12 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.service import Protocol
+from pyminuteman.testing.network_namespace import fresh_network_namespace
 from pyminuteman.vips.desired import NameRecord
 from pyminuteman.vips.dns import DEFAULT_ZONE, Responder
 from pyminuteman.vips.dns_server import DNSServer, ServerLimits
-from tests.support.waiting import PATIENCE_SECONDS, until_async
+from tests.support.tools import needs, root, tool
+from tests.support.waiting import PATIENCE_SECONDS, until, until_async
 
 FOO = f"foo.marathon.{DEFAULT_ZONE}"
 MANY = f"_vip._tcp.many.ports.{DEFAULT_ZONE}"
@@ -324,3 +328,22 @@ async def test_an_endpoint_has_an_address() -> None:
 async def test_a_limit_is_above_0(name: str, value: object) -> None:
     with pytest.raises(ConfigurationError, match=f"dns.{name}: .* is not a number above 0"):
         ServerLimits(**{name: value})  # type: ignore[arg-type]
+
+
+@needs(root())  # loopback has only one IPv6 address, so this needs a network of its own
+async def test_a_server_on_all_ipv6_addresses_answers_from_the_one_that_was_asked() -> None:
+    async def sender_of_answer() -> str:
+        async with serving(Endpoint("::", 53)):
+            with trio.socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as client:
+                await client.bind(("::1", 0))
+                await client.sendto(dns.message.make_query(FOO, "A").to_wire(), ("fd00::53", 53))
+                return (await client.recvfrom(512))[1][0]
+
+    def in_own_network() -> str:
+        fresh_network_namespace()
+        subprocess.run([tool("ip"), "address", "add", "fd00::53", "dev", "lo", "nodad"], check=True)
+        until(lambda: "fd00::53" in subprocess.check_output([tool("ip"), "-6", "route", "show", "table", "local"], text=True))
+        return trio.run(sender_of_answer)
+
+    with ThreadPoolExecutor(1) as thread:
+        assert await trio.to_thread.run_sync(thread.submit(in_own_network).result) == "fd00::53"

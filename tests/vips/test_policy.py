@@ -169,7 +169,8 @@ def test_no_vip_leads_to_ssh_or_gossip_of_a_host(port: int) -> None:
         (RefusalReason.GUARDED_PORT, f"port {port} of 10.0.7.7"),
         (RefusalReason.GUARDED_PORT, f"port {port} of 10.0.0.1"),
     ]
-    assert refused(OPEN, claim(FOO, Backend("172.17.0.2", port, agent="10.0.0.1"))) == []
+    for container, host in ("172.17.0.2", "10.0.0.1"), ("10.88.0.2", "192.168.0.1"):
+        assert refused(OPEN, claim(FOO, Backend(container, port, agent=host))) == []
     assert refused(Policy(OPEN.rules, guarded_ports=frozenset()), claim(FOO, known)) == []
 
 
