@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
 from pyminuteman.ipvs.connections import Connection
-from pyminuteman.ipvs.service import Protocol, ServiceKey
+from pyminuteman.ipvs.service import Protocol, Service, ServiceKey, key_of
 from pyminuteman.ipvs.tcp_metrics import TCPMetric
 from pyminuteman.vips.model import BackendKey
 
@@ -362,9 +362,10 @@ class Outcomes:
         left = {row.service for row in self._rows.values()}
         self._services = {key: histogram for key, histogram in self._services.items() if key in left}
 
-    def keep_only(self, services: Collection[ServiceKey]) -> None:
+    def keep_only(self, services: Collection[ServiceKey | Service]) -> None:
         """Forget the counts of all other services. Their connections are still tracked."""
-        self._rows = {key: row for key, row in self._rows.items() if row.service in services}
+        kept = set(map(key_of, services))
+        self._rows = {key: row for key, row in self._rows.items() if row.service in kept}
         self._forget_services()
 
     def reading(self) -> OutcomesReading:

@@ -12,7 +12,7 @@ from typing import Final
 
 from pyminuteman.addresses import canonical_address, format_address, format_endpoint
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
-from pyminuteman.ipvs.service import ServiceKey
+from pyminuteman.ipvs.service import Service, ServiceKey, key_of
 
 _COLUMNS = 9  # Pro FromIP FPrt ToIP TPrt DestIP DPrt State Expires
 _QUIET_SECONDS: Final = 5
@@ -66,7 +66,7 @@ class Connection:
         sees_replies = destination.forward == ForwardingMethod.MASQUERADE
         return self.state == "FIN_WAIT" and not sees_replies and quiet_seconds >= _QUIET_SECONDS
 
-    def concerns(self, key: ServiceKey, destination: Destination) -> bool:
+    def concerns(self, key: ServiceKey | Service, destination: Destination) -> bool:
         """Whether it goes to this destination through this service; a firewall mark matches any virtual address.
 
         A destination with port 0 matches every port: its connections keep the port that the client connected to
@@ -78,6 +78,7 @@ class Connection:
             or destination.port not in {0, self.destination_port}
         ):
             return False
+        key = key_of(key)
         protocol = key.protocol.name if key.protocol else ""
         return key.mark > 0 or (
             self.protocol == protocol and self.virtual == key.address and key.port in {0, self.virtual_port}

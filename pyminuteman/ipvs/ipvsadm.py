@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from pyminuteman.addresses import IPV4, IPV6, format_endpoint
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod, TunnelFlags, TunnelType
-from pyminuteman.ipvs.service import Protocol, Service, ServiceFlags, ServiceKey
+from pyminuteman.ipvs.service import Protocol, Service, ServiceFlags, ServiceKey, key_of
 from pyminuteman.ipvs.snapshot import Desired, Snapshot
 
 Row = TypeVar("Row")
@@ -35,8 +35,9 @@ def scheduler_flags(service: Service) -> str:
     return ",".join(name for flag, name in names.items() if flags & flag)
 
 
-def format_key(key: ServiceKey) -> str:
+def format_key(key: ServiceKey | Service) -> str:
     """``-t 10.0.0.1:80``, ``-f 7``, ``-f 8 -6``."""
+    key = key_of(key)
     if key.mark:
         return f"-f {_signed(key.mark)}" + (" -6" if key.family == IPV6 else "")
     letter = _LETTERS.get(key.protocol, f"--protocol-{key.protocol}") if key.protocol is not None else "-t"
@@ -60,7 +61,9 @@ def format_service(service: Service, verb: str = "-A") -> str:
     return " ".join(parts)
 
 
-def format_destination(key: ServiceKey, destination: Destination, verb: str = "-a", *, thresholds: bool = False) -> str:
+def format_destination(
+    key: ServiceKey | Service, destination: Destination, verb: str = "-a", *, thresholds: bool = False
+) -> str:
     """``-a -t 10.0.0.1:80 -r 10.1.0.1:8080 -m -w 3``: one line, without a newline."""
     line = f"{verb} {format_key(key)} -r {destination}{_FORWARDS.get(destination.forward, ' -g')} -w {destination.weight}"
     if destination.tunnel:

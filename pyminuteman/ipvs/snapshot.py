@@ -25,7 +25,7 @@ from pyminuteman.ipvs.records import (
     destination_rows,
     flatten,
 )
-from pyminuteman.ipvs.service import Service, ServiceKey
+from pyminuteman.ipvs.service import Service, ServiceKey, key_of
 
 Desired = Mapping[Service, Collection[Destination]]
 """The desired table. Destinations in a tuple or frozenset are packed once: pass the same object next time, and only what
@@ -128,15 +128,16 @@ class Snapshot(Mapping[Service, tuple[Destination, ...]]):
         """
         return desired if isinstance(desired, Snapshot) else pack_table(list(desired), list(desired.values()))
 
-    def service(self, key: ServiceKey) -> Service | None:
+    def service(self, key: ServiceKey | Service) -> Service | None:
+        key = key_of(key)
         entry = self.entries.get(key.packed)
         service = Service.from_packed(entry[0]) if entry else None
         assert service is None or service.key == key, "a service stands under its own key"
         return service
 
-    def destinations(self, key: ServiceKey) -> tuple[Destination, ...]:
+    def destinations(self, key: ServiceKey | Service) -> tuple[Destination, ...]:
         """The destinations behind this key; empty when there is no such service."""
-        entry = self.entries.get(key.packed)
+        entry = self.entries.get(key_of(key).packed)
         return tuple(map(Destination.from_packed, destination_rows(entry[1]))) if entry else ()
 
     @property

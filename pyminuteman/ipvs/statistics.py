@@ -4,11 +4,35 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Self
+from typing import Any, Self, TypeVar, overload
 
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.records import COUNTERS
-from pyminuteman.ipvs.service import Service
+from pyminuteman.ipvs.service import Service, ServiceKey
+
+_Default = TypeVar("_Default")
+_Value = TypeVar("_Value")
+
+
+class ByService(dict[ServiceKey, _Value]):
+    """Values by the keys of services. A :class:`Service` finds the value of its key, whatever its settings are."""
+
+    def __getitem__(self, key: ServiceKey | Service) -> _Value:
+        return super().__getitem__(_as_key(key))
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(_as_key(key))
+
+    @overload
+    def get(self, key: ServiceKey | Service, default: None = None, /) -> _Value | None: ...
+    @overload
+    def get(self, key: ServiceKey | Service, default: _Default, /) -> _Value | _Default: ...
+    def get(self, key: ServiceKey | Service, default: Any = None, /) -> Any:
+        return super().get(_as_key(key), default)
+
+
+def _as_key(key: Any) -> Any:
+    return key.key if isinstance(key, Service) else key
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +67,7 @@ class Connections:
     """The connections that the kernel currently tracks for a destination."""
 
     active: int = 0
-    """Established."""
+    """Established, or in their handshake."""
     inactive: int = 0
     """Every other state; UDP counts here only."""
     persistent: int = 0

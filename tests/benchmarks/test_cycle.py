@@ -23,7 +23,6 @@ def test_each_program_measures_its_rows(name: str) -> None:
 def test_a_change_that_the_kernel_lacks_is_noticed() -> None:
     trial = program.Trial("fake", 30, 1)
     program.converge(trial, cached=False)
-    trial.fake.closed = False  # the program has closed it
     trial.document[-1]["backends"].pop()
     with pytest.raises(RuntimeError, match="differ"):
         trial.finish()

@@ -22,7 +22,6 @@ class Console:
 
     def __init__(self, directory: Path) -> None:
         self.fake = FakeKernel()
-        self.fake.close = lambda: None  # type: ignore[method-assign]  # commands within commands share it
         self.directory = directory
         self.now = 1000.0
         self.at_sleep: list[Callable[[], Any]] = []

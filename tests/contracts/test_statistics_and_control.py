@@ -18,12 +18,14 @@ from pyminuteman.ipvs import (
     EditDestination,
     Features,
     ForwardingMethod,
+    IPVSTable,
     KernelError,
     NoSuchService,
     NotPermitted,
     Plan,
     Rates,
     RemoveDestination,
+    Scope,
     Service,
     ServiceStatistics,
     Snapshot,
@@ -293,15 +295,15 @@ def test_the_connections_begin_with_their_heading(subject: Subject) -> None:
 
 
 def test_a_closed_table_refuses_further_calls(subject: Subject) -> None:
-    subject.backend.close()
-    subject.backend.close()
-    for call in (
-        subject.backend.read,
-        subject.backend.statistics,
-        subject.backend.timeouts,
-        lambda: list(subject.backend.connection_lines()),
-        lambda: subject.do(AddService(WEB)),
-    ):
+    backend = subject.backend
+    table = IPVSTable(scope=Scope.everything(), backend=backend)
+    table.close()
+    table.close()
+    calls = [table.snapshot, table.statistics, table.timeouts, table.connections, lambda: table.converge({WEB: []})]
+    if subject.kind != "fake":  # the others are one socket, but the fake stands for the whole kernel
+        calls += [backend.read, backend.statistics, backend.timeouts]
+        calls += [lambda: list(backend.connection_lines()), lambda: subject.do(AddService(WEB))]
+    for call in calls:
         with pytest.raises(ValueError, match="closed"):
             call()
 

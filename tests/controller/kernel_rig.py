@@ -32,9 +32,6 @@ def vip(key: ServiceKey, *hosts: int, weight: int = 1, **settings: Any) -> VIP:
 
 
 class Kernel(FakeKernel):
-    def close(self) -> None:
-        """Stay usable, because a reconciler has two handles and a test looks at the table afterwards."""
-
     def weights(self, key: ServiceKey = WEB) -> dict[int, int] | None:
         """The weights of a service by the last number of each address; None if there is no such service."""
         if key.packed not in self.services:

@@ -204,6 +204,8 @@ async def test_the_drain_of_a_node_covers_its_ports_only_with_the_setting(tmp_pa
             return [member.undrained_ports for member in members_view(await one.status.observe()).members]
 
         controller.host_ports = lambda: {port: vip(WEB, 9).key}
+        two.configure()
+        await trio.sleep(1)
         two.kernel.connect(port, ROW, active=1)
         await one.commands.drain(two.id, **ANN)
         assert await awaited(one, 3) == []

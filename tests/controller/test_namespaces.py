@@ -21,8 +21,9 @@ from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.namespace_directory import DIRECTORY, Look, check_namespaces, look
 from pyminuteman.ipvs import DrainPolicy, IPVSTable, IPVSUnavailableError, Scope
+from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.desired import DesiredState
-from tests.controller.test_reconciler import MANAGED, WEB, Kernel, state, vip
+from tests.controller.test_reconciler import MANAGED, WEB, state, vip
 from tests.support.descriptors import nothing_left_open, open_descriptors
 from tests.support.host_namespaces import Inside
 from tests.support.tools import needs, root
@@ -188,7 +189,7 @@ class Bench:
 
     def __init__(self, directory: Path, ledgers: Path, options: dict[str, Any]) -> None:
         self.told: list[tuple[str, str]] = []
-        self.kernels: dict[int, Kernel] = {}
+        self.kernels: dict[int, FakeKernel] = {}
         self.ledgers = ledgers
         self.opened: list[str] = []
         self.stuck: dict[str, threading.Event] = {}
@@ -210,7 +211,7 @@ class Bench:
     def make(self, spec: NamespaceSpec) -> ManagedNamespace:
         if spec.name in self.unmade:
             raise OSError("no memory")
-        kernel = self.kernels.setdefault(Path(spec.path).stat().st_ino, Kernel())
+        kernel = self.kernels.setdefault(Path(spec.path).stat().st_ino, FakeKernel())
 
         def open_table(scope: Scope, drain: DrainPolicy | None) -> IPVSTable:
             self.opened.append(spec.name)

@@ -21,13 +21,6 @@ PORT = VIP(VIPKey.tcp("10.0.0.5", 32768), (Backend("172.17.0.2", 80),))
 AWAY, BACK = SourceState(own_ports=(PORT,)), SourceState()
 
 
-class Kernel(FakeKernel):
-    """One that outlives those who use it, as kernels do."""
-
-    def close(self) -> None:
-        """Stay."""
-
-
 def made(kernel: FakeKernel, path: Path) -> OwnPorts:
     has_leftovers = (file := path / "own-ports.json").exists()
     reconciler = Reconciler(
@@ -46,7 +39,7 @@ async def leads(kernel: FakeKernel, *keys: ServiceKey) -> None:
 
 @pytest.mark.trio
 async def test_own_ports_follow_sources_and_leftovers_go_once_all_are_read(tmp_path: Path) -> None:
-    kernel, key = Kernel(), ServiceKey.tcp("10.0.0.5", 32768)
+    kernel, key = FakeKernel(), ServiceKey.tcp("10.0.0.5", 32768)
     for number, states in enumerate([[AWAY], [AWAY, None], [None, BACK], [BACK, BACK]]):
         async with trio.open_nursery() as nursery:
             ports = made(kernel, tmp_path)
@@ -60,7 +53,7 @@ async def test_own_ports_follow_sources_and_leftovers_go_once_all_are_read(tmp_p
 
 @pytest.mark.trio
 async def test_without_own_ports_the_kernel_is_not_touched(tmp_path: Path) -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     with trio.move_on_after(0.1):
         async with trio.open_nursery() as nursery:
             ports = made(kernel, tmp_path)

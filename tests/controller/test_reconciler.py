@@ -48,13 +48,6 @@ def vip(count: int, host: str = "11.0.0.1", drain_seconds: float = 0.0) -> VIP:
     return VIP(VIPKey.tcp(host, 80), backends, VIPSettings(drain_seconds=drain_seconds))
 
 
-class Kernel(FakeKernel):
-    """One that outlives those who use it, as kernels do."""
-
-    def close(self) -> None:
-        """Stay."""
-
-
 class Host:
     """Writes down what it is told, and what the kernel had then."""
 
@@ -127,7 +120,7 @@ class Bench:
 async def bench(
     kernel: FakeKernel | None = None, path: Path | None = None, *, host: bool = False, boot: str = "this", **options: Any
 ) -> AsyncIterator[Bench]:
-    kernel = kernel or Kernel()
+    kernel = kernel or FakeKernel()
     one = Bench(kernel, Ledger(path, boot=boot), Host(kernel) if host else None, options)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.reconciler.run)
@@ -161,7 +154,7 @@ async def test_no_address_is_there_without_its_service() -> None:
 
 @pytest.mark.trio
 async def test_a_draining_service_keeps_its_address() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     async with bench(kernel, host=True, audit_seconds=3600) as one:
         assert one.host is not None
         await one.carry_out(state(vip(1, drain_seconds=600)))
@@ -212,7 +205,7 @@ async def test_a_host_that_cannot_be_set_up_is_reported_and_tried_again() -> Non
 
 @pytest.mark.trio
 async def test_a_restart_with_nothing_changed_writes_nothing(tmp_path: Path) -> None:
-    kernel, path = Kernel(), tmp_path / "ledger.json"
+    kernel, path = FakeKernel(), tmp_path / "ledger.json"
     async with bench(kernel, path) as one:
         await one.carry_out(state(vip(2)))
     before = {key: (row.record, dict(row.destinations)) for key, row in kernel.services.items()}
@@ -226,7 +219,7 @@ async def test_a_restart_with_nothing_changed_writes_nothing(tmp_path: Path) -> 
 
 @pytest.mark.trio
 async def test_a_foreign_service_is_left_alone_and_reported_once() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     outside, unwanted = ServiceKey.tcp("12.0.0.1", 80), ServiceKey.tcp("11.0.0.9", 80)
     put(kernel, WEB, outside, unwanted)
     async with bench(kernel, max_loss_percent=0.0) as one:
@@ -247,7 +240,7 @@ def slip_in(kernel: FakeKernel, *keys: ServiceKey) -> None:
 
 @pytest.mark.trio
 async def test_a_service_created_since_the_last_reading_is_not_taken_over(tmp_path: Path) -> None:
-    kernel, ledger = Kernel(), tmp_path / "ledger.json"
+    kernel, ledger = FakeKernel(), tmp_path / "ledger.json"
     async with bench(kernel, ledger, host=True, audit_seconds=3600) as one:
         await one.carry_out(state(vip(1, "11.0.0.2")))
         slip_in(kernel, WEB)
@@ -265,7 +258,7 @@ async def test_a_service_created_since_the_last_reading_is_not_taken_over(tmp_pa
 
 @pytest.mark.trio
 async def test_a_service_created_between_reading_and_adding_is_not_taken_over() -> None:
-    class Busy(Kernel):
+    class Busy(FakeKernel):
         fast = False
 
         def read(self, previous: Snapshot | None = None, *, kernel_order: bool = False) -> Snapshot:
@@ -289,7 +282,7 @@ async def test_a_service_created_between_reading_and_adding_is_not_taken_over() 
 
 @pytest.mark.trio
 async def test_one_service_that_the_kernel_refuses_keeps_no_other_out() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     async with bench(kernel, host=True) as one:
         bad = VIP(VIPKey.tcp("11.0.0.1", 80), (Backend("10.0.0.1", 80),), VIPSettings("nosuch"))
         wanted = state(bad, vip(1, "11.0.0.2"))
@@ -314,7 +307,7 @@ def unsure(wanted: DesiredState, *keys: ServiceKey | None) -> DesiredState:
 @pytest.mark.trio
 @pytest.mark.parametrize("unknown", [WEB, None])
 async def test_an_unsettled_service_stays_unchanged(tmp_path: Path, unknown: ServiceKey | None) -> None:
-    kernel, path = Kernel(), tmp_path / "ledger.json"
+    kernel, path = FakeKernel(), tmp_path / "ledger.json"
     other = vip(1, "11.0.0.2")
     async with bench(kernel, path) as one:
         await one.carry_out(state(vip(4, drain_seconds=9.0), other))
@@ -346,7 +339,7 @@ async def test_a_withdrawn_service_goes_despite_unreadable_sources() -> None:
 
 @pytest.mark.trio
 async def test_removal_on_exit_includes_unsettled_services() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     async with bench(kernel, on_exit="flush") as one:
         await one.carry_out(state(vip(1)))
         await one.carry_out(unsure(state(), WEB))
@@ -357,7 +350,7 @@ async def test_removal_on_exit_includes_unsettled_services() -> None:
 @pytest.mark.trio
 async def test_adoption_takes_over_what_is_desired_or_all_that_is_managed() -> None:
     for adopt, left in (("desired", {"11.0.0.1", "11.0.0.9", "12.0.0.1"}), ("everything", {"11.0.0.1", "12.0.0.1"})):
-        kernel = Kernel()
+        kernel = FakeKernel()
         put(kernel, WEB, ServiceKey.tcp("11.0.0.9", 80), ServiceKey.tcp("12.0.0.1", 80))
         async with bench(kernel, adopt=adopt) as one:
             await one.carry_out(state(vip(1)))
@@ -465,7 +458,7 @@ async def test_a_name_stays_while_its_service_does() -> None:
 
 @pytest.mark.trio
 async def test_an_audit_repairs_outside_changes() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     async with bench(kernel, audit_seconds=0.05) as one:
         await one.carry_out(state(vip(2)))
         put(kernel)
@@ -478,7 +471,7 @@ async def test_an_audit_repairs_outside_changes() -> None:
 
 @pytest.mark.trio
 async def test_a_service_that_somebody_removed_is_back_before_the_next_audit() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     async with bench(kernel, audit_seconds=3600.0) as one:
         await one.carry_out(state(vip(2)))
         before = one.reconciler.served
@@ -493,7 +486,7 @@ async def test_a_service_that_somebody_removed_is_back_before_the_next_audit() -
 
 @pytest.mark.trio
 async def test_audits_slow_down_during_repeated_interference_and_then_recover() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     async with bench(kernel, audit_seconds=60.0) as one:
 
         async def audit() -> None:
@@ -527,7 +520,7 @@ async def test_only_the_newest_desired_state_is_applied() -> None:
 
 @pytest.mark.trio
 async def test_a_failure_is_reported_counted_and_tried_again() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     async with bench(kernel) as one:
         bad = VIP(VIPKey.tcp("11.0.0.1", 80), (Backend("10.0.0.1", 80),), VIPSettings("nosuch"))
         one.reconciler.want(state(bad))
@@ -541,7 +534,7 @@ async def test_a_failure_is_reported_counted_and_tried_again() -> None:
 @pytest.mark.trio
 async def test_on_exit_keeps_or_removes_our_services() -> None:
     for on_exit, left in (("keep", {"11.0.0.1", "12.0.0.1"}), ("flush", {"12.0.0.1"}), ("drain", {"12.0.0.1"})):
-        kernel = Kernel()
+        kernel = FakeKernel()
         put(kernel, ServiceKey.tcp("12.0.0.1", 80))
         async with bench(kernel, on_exit=on_exit) as one:
             await one.carry_out(state(vip(1)))
@@ -552,7 +545,7 @@ async def test_on_exit_keeps_or_removes_our_services() -> None:
 async def test_at_the_end_a_ledger_that_cannot_be_written_is_reported_and_raises_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path, kernel = tmp_path / "ledger.json", Kernel()
+    path, kernel = tmp_path / "ledger.json", FakeKernel()
     async with bench(kernel, path, on_exit="flush") as one:
         await one.carry_out(state(vip(1)))
         path.unlink()
@@ -612,7 +605,7 @@ def test_a_damaged_ledger_is_set_aside(tmp_path: Path, content: bytes) -> None:
 
 @pytest.mark.trio
 async def test_after_ledger_damage_exactly_matching_services_are_ours(tmp_path: Path) -> None:
-    kernel, path = Kernel(), tmp_path / "ledger.json"
+    kernel, path = FakeKernel(), tmp_path / "ledger.json"
     async with bench(kernel, path) as one:
         await one.carry_out(state(vip(2), vip(2, "11.0.0.2")))
     path.write_text("")
@@ -636,7 +629,7 @@ async def test_after_ledger_damage_exactly_matching_services_are_ours(tmp_path: 
 
 @pytest.mark.trio
 async def test_when_the_ledger_cannot_be_written_nothing_is_added_and_the_rest_is_looked_after(tmp_path: Path) -> None:
-    kernel, path = Kernel(), tmp_path / "there" / "ledger.json"
+    kernel, path = FakeKernel(), tmp_path / "there" / "ledger.json"
     path.parent.mkdir()
     async with bench(kernel, path) as one:
         await one.carry_out(state(vip(1)))
@@ -653,7 +646,7 @@ async def test_when_the_ledger_cannot_be_written_nothing_is_added_and_the_rest_i
 
 @pytest.mark.trio
 async def test_statistics_cover_our_services_and_are_at_most_a_second_old() -> None:
-    kernel = Kernel()
+    kernel = FakeKernel()
     put(kernel, ServiceKey.tcp("12.0.0.1", 80))
     async with bench(kernel) as one:
         await one.carry_out(state(vip(1)))

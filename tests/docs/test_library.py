@@ -65,7 +65,8 @@ def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureReque
             subprocess.run(
                 ["sh", "-c", "ipvsadm -C; rm -rf /run/pyminuteman /run/minuteman"], check=True
             )  # each is a new reader's first
-    single, named, status, _, cluster, refused, _, _, table, drained, _, membership, tags, store, source, health = outputs
+    single, named, status, _, cluster, refused, _, _, table, drained, statistics, *rest = outputs
+    _, _, membership, tags, store, source, health = rest
     assert single == "All is well: 1 VIP, 1 node\n"
     assert re.match(r"web\.shop\.\S+ \['198\.19\.", named)
     assert "running" in status
@@ -76,6 +77,7 @@ def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureReque
     assert re.search(r"True \((<Destination [^>]+>(, )?){3}\)\n", table)
     assert drained == "['10.0.0.6']\n"
     assert (membership.splitlines()[0], store) == ("[]", "[b'1.4']\n")
+    assert statistics == "0 0\n10.0.0.5 1 0\n"
     assert tags == "{'zone': 'east'}\n"
     assert source.startswith("tcp://198.18.0.1:443 ['10.0.0.5:8443', ")
     assert health == "web1 is healthy\n"
