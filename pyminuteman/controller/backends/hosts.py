@@ -6,7 +6,7 @@ to be dead, so that those clients get a reset. Which backends take connections i
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
@@ -63,7 +63,7 @@ class HostStates:
         self.unattended: frozenset[str] = frozenset()
         self.again_at = inf
         self._table = table
-        self._to_probe: dict[str, tuple[object, HostProbes]] = {}
+        self._to_probe: dict[str, tuple[Sequence[tuple[VIP, Backend]], HostProbes]] = {}
         """For each probed host, its backends as they were last given to its probes."""
         self._probes = probes
 
@@ -122,10 +122,10 @@ class HostStates:
 
     def _probe(self, daemon: BackendKey, now: float) -> HostProbes:
         vip_backends = self._table.all_backends_on(daemon.address)
-        given, probes = self._to_probe.get(daemon.address, (None, None))
-        if probes is None or given is not vip_backends or not self._is_current(probes, daemon):
+        given, probes = self._to_probe.get(daemon.address, ((), None))
+        if probes is None or not _are_same(given, vip_backends) or not self._is_current(probes, daemon):
             probes = self._probes.host(daemon, _probeable(vip_backends), now, seen=(backend.key for _, backend in vip_backends))
-            self._to_probe[daemon.address] = vip_backends, probes
+        self._to_probe[daemon.address] = vip_backends, probes
         return probes
 
     def _is_current(self, probes: HostProbes, daemon: BackendKey) -> bool:
@@ -144,6 +144,11 @@ class HostStates:
             return False  # they have been removed by now
         self.again_at = now + DEAD_SECONDS
         return True
+
+
+def _are_same(one: Sequence[tuple[VIP, Backend]], other: Sequence[tuple[VIP, Backend]]) -> bool:
+    """Whether a host has the same backends. A change on another host makes a new VIP, which does not count."""
+    return one is other or [(vip.key, backend) for vip, backend in one] == [(vip.key, backend) for vip, backend in other]
 
 
 def _probeable(vip_backends: Iterable[tuple[VIP, Backend]]) -> list[BackendKey]:

@@ -13,7 +13,7 @@ from operator import attrgetter
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import Backend, BackendKey, VIPSettings
+from pyminuteman.vips.model import Backend, VIPSettings
 
 Addresses = Mapping[NodeId, Collection[str]]
 
@@ -33,19 +33,20 @@ class _Index:
         self._addresses = addresses
 
     def speakers_for(self, backend: Backend) -> Iterator[str]:
-        for nodes in self._listing.get(backend.key, ()):
+        for nodes in self._listing.get((backend.address, backend.port), ()):
             yield from nodes
         # A host that was reinstalled speaks for its own backends again, as another node.
         yield from self._on_host.get(backend.agent or backend.address, ())
 
     @cached_property
-    def _listing(self) -> dict[BackendKey, list[list[str]]]:
+    def _listing(self) -> dict[tuple[str, int], list[list[str]]]:
+        """By address and port. Plain tuples are hashed several times faster than keys."""
         copies: dict[int, list[str]] = {}  # equal claims of many nodes share one object
-        listing: dict[BackendKey, list[list[str]]] = {}
+        listing: dict[tuple[str, int], list[list[str]]] = {}
         for claim in self._claims:
             nodes = copies.setdefault(id(claim.vip), [])
             for backend in () if nodes else claim.vip.backends:
-                listing.setdefault(backend.key, []).append(nodes)
+                listing.setdefault((backend.address, backend.port), []).append(nodes)
             nodes.append(claim.node)
         return listing
 

@@ -40,10 +40,11 @@ def roster_of(
     """Sort the members that the protocol knows, and those that this node remembers."""
     hears_others = any(member.status is MemberStatus.ALIVE for member in members.values())
     status = MemberStatus.DOWN if hears_others else MemberStatus.UNHEARD
-    known = {node: replace(member, status=status) for node, member in remembered.items()} | dict(members)
-    if all(member.status is MemberStatus.ALIVE for member in known.values()):
+    known = {node: members.get(node) or replace(member, status=status) for node, member in remembered.items()} | dict(members)
+    names_of_absent = {member.record.name for member in known.values() if member.status is not MemberStatus.ALIVE}
+    if not names_of_absent:
         return Roster(listed=known)  # as nearly always, which saves the search
-    roster = Roster(successors=_successors(me, known.values()))
+    roster = Roster(successors=_successors(me, (member for member in known.values() if member.record.name in names_of_absent)))
     for node, member in known.items():
         if member.status is MemberStatus.ALIVE:
             roster.listed[node] = member
