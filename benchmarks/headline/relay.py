@@ -30,6 +30,8 @@ CONNTRACK_PORT = 61401
 DATAGRAM_BYTES = 1 << 16
 BUFFER_BYTES = 1 << 20
 """As much as a daemon allows for the answers of a kernel of its own."""
+DUMP_BYTES = 1 << 24
+"""A kernel waits for the reader of a dump, but the relay does not. So a whole dump must fit, or rows are lost unnoticed."""
 SO_RCVBUFFORCE = 33  # asm-generic/socket.h
 TIMEOUT_MS = 5000
 NETLINK_GENERIC, NETLINK_NETFILTER = 16, 12
@@ -77,7 +79,10 @@ def open_in_guest(_ffi: Any, lib: Any, out: Any) -> int:
     relayed.send(GET_FAMILY)
     family = _family(relayed.recv(DATAGRAM_BYTES))
     relayed.settimeout(None)
-    return int(lib.pmm_attach(out, relayed.detach(), family, TIMEOUT_MS))
+    with relayed.dup() as same:
+        result = int(lib.pmm_attach(out, relayed.detach(), family, TIMEOUT_MS))
+        same.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, DUMP_BYTES)  # afterwards, because attaching sets a size too
+    return result
 
 
 def open_conntrack_in_guest(_netns: str | None) -> socket.socket:
