@@ -326,7 +326,7 @@ async def test_a_node_that_only_follows_drops_what_went_while_it_was_away(tmp_pa
 
 
 async def test_programs_and_daemons_serve_each_others_vips_with_default_policies(tmp_path):
-    of_daemon, of_program = FakeKernel(), FakeKernel()
+    of_daemon, of_program = FakeKernel(real_checks=False), FakeKernel()
     files = document(tmp_path / "web.toml", "11.0.0.1:80", "10.0.0.1")
     config = read_config(
         {

@@ -40,7 +40,7 @@ async def daemon(directory: Path, text: str = "", contact: Parts | None = None) 
         f'cluster = {{ insecure = true, contacts = [{contacts}] }}\napi.socket = "{directory}/api.sock"\n'
         f'ipvs.managed = ["11.0.0.0/8"]\n{text}\n'
     )
-    async with open_node(settings=load_config(directory / "config.toml"), kernel=FakeKernel()) as node:
+    async with open_node(settings=load_config(directory / "config.toml"), kernel=FakeKernel(real_checks=False)) as node:
         yield parts_of(node)
 
 

@@ -150,7 +150,9 @@ async def test_a_push_that_a_reboot_has_lost_is_reported(tmp_path: Path) -> None
 async def test_nothing_returns_after_leaving(tmp_path: Path) -> None:
     async with started(tmp_path) as node:
         await push(node, OLD)
-    async with open_node(settings=load_config(tmp_path / "config.toml"), kernel=FakeKernel(), leave_at_end=True) as leaving:
+    async with open_node(
+        settings=load_config(tmp_path / "config.toml"), kernel=FakeKernel(real_checks=False), leave_at_end=True
+    ) as leaving:
         await parts_of(leaving).runner.wait_applied()
     async with started(tmp_path) as node:
         assert accepted(node) == set()
