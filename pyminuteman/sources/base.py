@@ -73,6 +73,7 @@ class SourceState:
             winner.
         host_names: Internal. The host names that a file gives to backends.
         warnings: Internal. What is valid in a file and takes effect, but is hardly ever meant.
+        known_hosts: Internal. If it is not None, the source cannot tell what runs on other hosts, whose backends then stay.
     """
 
     vips: tuple[VIP, ...] = ()
@@ -82,6 +83,7 @@ class SourceState:
     rivals: tuple[VIP, ...] = field(default=(), repr=False)
     host_names: tuple[BackendName, ...] = field(default=(), repr=False)
     warnings: tuple[SourceProblem, ...] = field(default=(), repr=False)
+    known_hosts: frozenset[str] | None = field(default=None, repr=False)
 
     @classmethod
     def of(cls, vips: Iterable[VIP], problems: Iterable[SourceProblem] = (), unknown: Iterable[VIPKey | None] = ()) -> Self:

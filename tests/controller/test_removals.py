@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -59,6 +61,25 @@ async def restart(cluster, node):
     again = await cluster.start(read(PushSource()), Rig(node.kernel, Ledger(node.rig.ledger.path, boot="")))
     await trio.sleep(5)
     return again
+
+
+@on_virtual_clock
+async def test_backends_stay_on_the_hosts_of_which_a_source_knows_nothing() -> None:
+    def on_hosts(*numbers: int, principal: str = ""):
+        plain = replace(vip(WEB, *numbers), principal=principal)
+        return plain.with_backends(replace(one, agent=one.address) for one in plain.backends)
+
+    async def weights_after(*vips):
+        node.source.push(SourceState(vips, known_hosts=frozenset({"10.0.0.11", "10.0.0.12"})))
+        await trio.sleep(5)
+        return node.kernel.weights()
+
+    async with open_cluster() as cluster:
+        node = await cluster.start(read(Registry()), Rig(max_loss_percent=100))
+        await say(node, on_hosts(11, 13))
+        assert await weights_after(on_hosts(12)) == {12: 1, 13: 1}
+        assert await weights_after() == {13: 1}
+        assert await weights_after(on_hosts(11, principal="another")) == {11: 1}
 
 
 @pytest.mark.parametrize(("vips", "weights"), [([], None), ([vip(WEB, 11)], {11: 1})])

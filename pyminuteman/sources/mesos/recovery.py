@@ -6,8 +6,8 @@ A master's registry holds only agents. It learns their tasks and frameworks when
 2. The wait ends when Mesos reports the task's end, when another agent registers in the same place, or after ``agents_seconds``.
    The master then calls the agent unreachable, but sends no event for that (``Master::_markUnreachable``).
 3. An agent that returns has ``tasks_seconds`` to list its tasks, because a stream may announce it first.
-4. A source that has just started does not know the tasks of an absent agent, so its state is *partial* and must remove no VIP.
-   A partial first state is delayed for ``tasks_seconds``, in which most agents return.
+4. A source that has just started does not know the tasks of an absent agent, so its state is *partial* and must remove no VIP,
+   and no backend on such a host. A partial first state is delayed for ``tasks_seconds``, in which most agents return.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ class Recovery:
         self._now = -inf
         self._state = MesosState()
         self._taken: set[Place] = set()
-        self._hosts: set[str] = set()
+        self.hosts: frozenset[str] = frozenset()
+        """The addresses of the agents that have registered."""
         self._places: dict[str, Place] = {}
         """The agents whose tasks the source has seen."""
         self._names: dict[str, str] = {}
@@ -55,7 +56,7 @@ class Recovery:
     def update(self, state: MesosState, published: Iterable[Task], now: float) -> None:
         """Take the next state, given the tasks that were published last."""
         self._state, self._taken, self._now = state, state.taken_places, now
-        self._hosts = {place.host for place in self._taken}
+        self.hosts = frozenset(place.host for place in self._taken)
         unseen = self._unseen_in(state)
         self._names = unseen | {task.agent_id: f"agent {task.agent}" for task in published if self._is_absent(task)}
         self._returned_until = {agent: until for agent, until in self._returned_until.items() if now < until}
@@ -92,7 +93,7 @@ class Recovery:
             return Fate.ENDED
         if self._is_awaited(task.agent_id):
             return Fate.AWAITED
-        if not self._state.has_agent(task.agent_id) and task.agent in self._hosts:
+        if not self._state.has_agent(task.agent_id) and task.agent in self.hosts:
             return Fate.ENDED  # a new agent on its host offers the same ports again
         return Fate.MISSING  # the master may be the one that is cut off
 
