@@ -117,3 +117,15 @@ async def test_after_a_restart_the_held_backends_are_those_in_the_kernel(tmp_pat
         cluster.refusing.add(12)
         await meet_refusal(node, 12)
         assert node.kernel.weights() == FOUR | {12: weight}
+
+
+@on_virtual_clock
+async def test_a_held_service_is_never_closed() -> None:
+    async with open_cluster() as cluster:
+        node = await cluster.start(read(Registry()))
+        await say(node, replace(vip(WEB, 11, 12), settings=VIPSettings(when_all_fail="refuse")))
+        await say(node)
+        for number, weights in ((11, {11: 0, 12: 1}), (12, {11: 1, 12: 1})):
+            cluster.refusing.add(number)
+            await meet_refusal(node, number)
+            assert node.kernel.weights() == weights

@@ -2,7 +2,8 @@
 
 1. After a sync, :attr:`HeldVIPs.vips` has those destinations as backends of their VIPs. The caller passes that to
    :meth:`~pyminuteman.vips.desired.DesiredTable.hold`, and later states have them like any other backend.
-2. While a service's loss is held back, its held destinations get the weights of such a state.
+2. While a service's loss is held back, its held destinations get the weights of such a state. They do not if that would
+   close the service, because after a restart nothing would open it again (rule 4).
 3. They count as a loss whatever their weight is. Otherwise a server's restart would remove it for as long as a registry fails.
 4. A service whose VIP has been in no state since the start stays as the kernel has it.
 """
@@ -15,7 +16,7 @@ from itertools import chain
 
 from pyminuteman.controller.kernel.held_back import Losses, packed_endpoint
 from pyminuteman.ipvs import ServiceKey, Snapshot
-from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, Entry, destination_rows
+from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, WEIGHT, WEIGHT_0, Entry, destination_rows
 from pyminuteman.ipvs.snapshot import pack_service
 from pyminuteman.ipvs.weight_zero import service_to_hold
 from pyminuteman.vips.desired import DesiredState
@@ -56,7 +57,9 @@ class HeldVIPs:
         """The entries that the services with a held loss get (rule 2)."""
         entries = dict(losses.spared)
         for service in self._steered.keys() & entries.keys():
-            entries[service] = service_to_hold(_with_rows(entries[service], *self._steered[service]))
+            steered = _with_rows(entries[service], *self._steered[service])
+            if any(row[WEIGHT] != WEIGHT_0 for row in destination_rows(steered[1])):
+                entries[service] = service_to_hold(steered)
         return entries
 
     def follow(self, losses: Losses) -> None:
