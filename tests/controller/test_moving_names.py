@@ -59,7 +59,7 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Resolver:
 
 
 @pytest.mark.parametrize("files", [1, 2])
-@pytest.mark.parametrize("check", ['"tcp"', '{ kind = "tcp", rise = 3 }'])
+@pytest.mark.parametrize("check", ['"tcp"', '{ kind = "tcp", rise = 3 }', '{ kind = "tcp", rise = 3, interval = "10s" }'])
 @on_virtual_clock
 async def test_a_name_that_answers_with_healthy_servers_in_turn_refuses_nobody(tmp_path, resolver, check, files) -> None:
     async with serving(tmp_path, check, files) as cluster:
@@ -94,7 +94,7 @@ async def test_a_new_address_that_fails_gets_nothing_and_the_former_one_does_not
 
 @on_virtual_clock
 async def test_a_long_rise_does_not_keep_the_former_address_for_long(tmp_path, resolver) -> None:
-    async with serving(tmp_path, '{ kind = "tcp", rise = 10 }') as cluster:
+    async with serving(tmp_path, '{ kind = "tcp", rise = 30 }') as cluster:
         resolver.names["db"] = ["10.0.0.6"]
         seen = await watch(cluster, 30)
         assert phases(seen) == [{5}, set(), {6}]
@@ -108,3 +108,13 @@ async def test_the_former_address_loses_its_connections_as_soon_as_the_new_one_i
         await until_async(lambda: in_use(cluster) == [{6}, {6}], seconds=7)
         await trio.sleep(1)
         assert [set(node.kernel.weights()) for node in cluster.nodes] == [{6}, {6}]
+
+
+@on_virtual_clock
+async def test_a_new_address_that_has_failed_needs_its_whole_rise(tmp_path, resolver) -> None:
+    async with serving(tmp_path, '{ kind = "tcp", rise = 3, interval = "10s" }') as cluster:
+        cluster.refusing.add(6)
+        resolver.names["db"] = ["10.0.0.6"]
+        await trio.sleep(15)
+        cluster.refusing.clear()
+        assert (await watch(cluster, 40)).index({6}) * STEP_SECONDS >= 18
