@@ -129,6 +129,16 @@ def test_a_server_whose_check_only_its_own_host_can_reach_returns(kind: str, sec
     keeps(database, ["old"], 30)
 
 
+@pytest.mark.parametrize("kind", OF_DAEMONS)
+def test_a_restart_of_the_only_daemon_that_reaches_the_check_costs_no_long_rise(kind: str) -> None:
+    database = serving(replace(OLD_PRIMARY, kind=kind, seconds=10, policy=replace(TEN_SECONDS, rise=60), is_check_hidden=True))
+    database.leave()
+    database.world.run(seconds=10)
+    database.come_back()
+    database.wait_for("old", 14)
+    assert not database.checker.findings
+
+
 @pytest.mark.parametrize("kind", ["cable", "only the gateway"])
 def test_what_a_host_found_alone_cuts_nothing_elsewhere_but_a_real_failover_is_followed(kind: str) -> None:
     holds(run(replace(ONLY_CHECKER, kind=kind)))

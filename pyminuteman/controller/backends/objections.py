@@ -20,7 +20,7 @@ from pyminuteman.health.monitor import Health
 
 REVIEW_SECONDS: Final = 1.0
 """A check that fails again is no news, so nothing else would cause the next decision."""
-_PATIENCE_SECONDS: Final = 10.0
+PATIENCE_SECONDS: Final = 10.0
 """A daemon that starts has replaced its stored results by then."""
 _SPREAD_SECONDS: Final = 5.0
 """By then all nodes have heard that a pass has ended. Before that, some may hear of the end of an objection first."""
@@ -58,7 +58,7 @@ class Objection(NamedTuple):
             return Objection(stands=False, trusted=trusted)
         since = now if self.disputed_since is None else self.disputed_since
         # If the backend has just stopped passing, the other node's check needs its time to find that too.
-        if _failing_seconds(own, since, now) >= max(_PATIENCE_SECONDS, fall_seconds):
+        if _failing_seconds(own, since, now) >= max(PATIENCE_SECONDS, fall_seconds):
             return Objection(stands=False, trusted=trusted.union(passing))
         return Objection(trusted=trusted, disputed_since=since, disputed_until=now + _SPREAD_SECONDS)
 
