@@ -48,7 +48,7 @@ def longest(notes: TextIO) -> tuple[float, str]:
 
 def main(path: str, *words: str) -> None:
     with Path(path).open("a", buffering=1) as notes:
-        trio.run = partial(trio.run, instruments=[Turns(notes)])
+        trio.run = partial(trio.run, instruments=[Turns(notes)])  # type: ignore[assignment]
         relay.main(*words)
 
 
