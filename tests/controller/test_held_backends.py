@@ -10,6 +10,7 @@ import trio
 from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.health.results import Result
+from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.kernel_rig import WEB, Rig, vip
 from tests.controller.test_removals import FOUR, Registry, confirm, read, say
@@ -129,3 +130,26 @@ async def test_a_held_service_is_never_closed() -> None:
             cluster.refusing.add(number)
             await meet_refusal(node, number)
             assert node.kernel.weights() == weights
+
+
+@pytest.mark.parametrize("left", [[vip(WEB, 11)], []], ids=["scaled down", "an empty answer"])
+@on_virtual_clock
+async def test_a_drained_port_is_held_back_with_its_vip(left) -> None:
+    port, drained = ServiceKey.tcp("10.0.0.1", 8000), {1: 1} | dict.fromkeys(FOUR, 0)
+    async with open_cluster() as cluster:
+        node = await cluster.start(read(Registry()))
+        node.runner.controller.host_ports = lambda: {port: vip(WEB).key}
+        node.runner.controller.drains_ports = lambda: True
+        await say(node, vip(WEB, *FOUR))
+        await node.commands.drain(node.id, by="ann", reason="")
+        await trio.sleep(5)
+        await say(node, *left)
+        await trio.sleep(100)
+        assert node.kernel.weights(port) == drained
+        for change, weights in ((node.commands.undrain, FOUR), (node.commands.drain, drained)):
+            await change(node.id, by="ann", reason="")
+            await trio.sleep(5)
+            assert node.kernel.weights(port) == weights
+        await confirm(node)
+        assert node.kernel.weights(port) == ({1: 1, 11: 0} if left else None)
+        assert node.rig.reconciler.status.held is None

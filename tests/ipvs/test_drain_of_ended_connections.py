@@ -123,6 +123,19 @@ def test_the_half_open_checks_of_a_balancer_hold_no_drain(others: list[str], act
     assert draining_table([*CHECKS, *others], active, inactive) == left
 
 
+@pytest.mark.parametrize(
+    ("others", "active", "counted"),
+    [([], 2, 0), ([], 3, 3), ([line("ESTABLISHED")], 2, 2), ([line("ESTABLISHED", virtual="0B000002")], 2, 0)],
+)
+def test_nor_do_they_count_for_the_drains_of_a_cluster(others: list[str], active: int, counted: int) -> None:
+    kernel, drained = FakeKernel(), Destination("10.0.0.6", 8080, weight=0)
+    table = IPVSTable(scope=Scope.everything(), backend=kernel)
+    table.converge({WEB: (STAYS, drained)})
+    kernel.connect(WEB, drained, active=active)
+    kernel.connections = [*CHECKS, *others]
+    assert table.statistics_for_drains()[WEB.key].destinations[drained].connections.active == counted
+
+
 class Slow(FakeKernel):
     """Its list of connections is long, and stops in the middle until it may go on."""
 
