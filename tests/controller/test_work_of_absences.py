@@ -174,3 +174,24 @@ def test_a_review_that_is_left_out_would_have_changed_nothing(seed):
         assert usual.look(after).services == thorough.look(after).services
         one, other = usual.node.controller.orphans, thorough.node.controller.orphans
         assert (one.kept, one.doubted_hosts, one.entries) == (other.kept, other.doubted_hosts, other.entries)
+
+
+def test_a_withdrawn_tombstone_does_not_end_a_definition_later():
+    cluster = Cluster(2, own_backends)
+    head = next(key for key in own_backends(1) if key.startswith("vip/"))
+    version = b"%d %d" % cluster.node.replica.lapses.version_of(id_of(1))
+    cluster.write(0, own_backends(0) | {f"absent/replaced/{id_of(1)}/{head}": version})
+    cluster.look()
+    cluster.write(0, own_backends(0))
+    cluster.set_dead([1])
+    assert [len(one.vip.backends) for one in cluster.look().resolutions.values()] == [2, 2, 2]
+
+
+def test_a_dead_host_is_probed_again_after_its_probes_were_dropped():
+    cluster = Cluster(2, own_backends)
+    cluster.set_dead([1])
+    cluster.look()
+    probes = cluster.node.controller.states.probes
+    probes.keep_hosts(())
+    cluster.look()
+    assert address_of(1) in probes.hosts
