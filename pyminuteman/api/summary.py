@@ -6,6 +6,7 @@ starting node reports ``unknown``.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -21,6 +22,8 @@ from pyminuteman.vips.resolution import Reason, Resolution
 
 _MAX_FINDINGS: Final = 5
 """Findings listed per kind; the rest are counted."""
+_MAX_NAMED: Final = 3
+"""Nodes or VIPs that the web page's banner names. About so many fit on one line."""
 _SHORTENED: Final = frozenset({"member", "backends", "failed_open"})
 """Kinds of problems that get a few words and a link here, in place of their whole text."""
 _FAILED_OPEN_TEXTS: Final = {
@@ -35,10 +38,16 @@ _FAILED_OPEN_TEXTS: Final = {
 
 def summary_view(observation: Observation, state: str, problems: Sequence[schema.Problem]) -> schema.Summary:
     """Summarise a node, given the state and problems from its status."""
-    vips, is_out = _vips(observation)
+    members = _nodes(observation)
+    vips, vip_states = _vips(observation)
     others = [_problem(observation, problem) for problem in problems if problem.kind not in _SHORTENED]
-    findings = [*_truncate(_nodes(observation), "node"), *vips, *_truncate(others, "problem")]
-    if is_out or any(problem.kind == "sync_failed" for problem in problems):
+    findings = [*_truncate(members, "node"), *vips, *_truncate(others, "problem")]
+    brief = [
+        *(counts_if_many([member.state for member in members], "node") or members),
+        *(counts_if_many(vip_states, "VIP") or vips),
+        *_truncate(others, "problem"),
+    ]
+    if "out" in vip_states or any(problem.kind == "sync_failed" for problem in problems):
         verdict = "bad"
     elif not vips and (state == "waiting" or observation.isolation):
         verdict = "unknown"
@@ -51,8 +60,17 @@ def summary_view(observation: Observation, state: str, problems: Sequence[schema
         nodes = 1 + sum(member.status is not MemberStatus.LEFT for member in observation.members.values())
         text = f"All is well: {_counted(len(observation.desired.resolutions), 'VIP')}, {_counted(nodes, 'node')}"
     return schema.Summary(
-        verdict, text or "Starting: the kernel's table is not up to date yet", findings, _drained(observation)
+        verdict, text or "Starting: the kernel's table is not up to date yet", findings, _drained(observation), brief
     )
+
+
+def counts_if_many(states: Sequence[str], noun: str) -> list[schema.Finding]:
+    """A finding such as "4 nodes down" for each state, or none if the nodes or VIPs are few enough to be named."""
+    if len(states) <= _MAX_NAMED:
+        return []
+    return [
+        schema.Finding(state, f"{_counted(count, noun)} {state}", None, None, None) for state, count in Counter(states).items()
+    ]
 
 
 def _lacks_holder(observation: Observation, problems: Sequence[schema.Problem]) -> bool:
@@ -98,11 +116,11 @@ def _nodes(observation: Observation) -> list[schema.Finding]:
     ]
 
 
-def _vips(observation: Observation) -> tuple[list[schema.Finding], bool]:
-    """Findings for VIPs that lack backends, and whether any VIP has none."""
+def _vips(observation: Observation) -> tuple[list[schema.Finding], list[str]]:
+    """Findings for the first VIPs that lack backends, and the states of all that do."""
     troubled = troubled_vips(observation)
     findings = [_vip(observation, *row) for row in troubled[:_MAX_FINDINGS]]
-    return _truncate(findings, "VIP", len(troubled)), any(state == "out" for state, _, _ in troubled[:1])
+    return _truncate(findings, "VIP", len(troubled)), [state for state, _, _ in troubled]
 
 
 def _vip(observation: Observation, state: str, key: VIPKey, resolution: Resolution) -> schema.Finding:

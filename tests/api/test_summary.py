@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from pyminuteman.addresses import NodeId
 from pyminuteman.api import schema
 from pyminuteman.api.views import status_view
 from pyminuteman.api.vip_state import vip_state
@@ -126,6 +127,26 @@ def test_summary_truncates_long_lists() -> None:
     found = summary(seen(desired=table.refresh(lambda agent: Reach.DOWN if agent == HOSTS[0] else Reach.UP)))
     assert len(found.findings) == 6
     assert found.text.endswith("; 4 more VIPs")
+    assert [one.text for one in found.brief] == ["9 VIPs degraded"]
+
+
+@pytest.mark.parametrize(
+    ("down", "expected"),
+    [
+        (2, ["n1 down", "n2 down", "n0 suspect"]),
+        (3, ["3 nodes down", "1 node suspect"]),
+        (50, ["50 nodes down", "1 node suspect"]),
+    ],
+)
+def test_the_brief_counts_many_nodes_and_keeps_the_other_findings(down: int, expected: list[str]) -> None:
+    members = {}
+    for at, status in enumerate([MemberStatus.SUSPECT, *[MemberStatus.DOWN] * down]):
+        node = NodeId(bytes([100 + at]) * 16)
+        members[node] = Member(record(node, f"n{at}", f"10.0.1.{at + 1}"), status, CLOCK - 60)
+    troubled = seen(desired=desired(down="10.0.0.3"), kernels=(KernelStatus(last_sync_at=WALL, error="not permitted"),))
+    found = summary(replace(troubled, members=members))
+    assert [one.text for one in found.brief] == [*expected, "web.marathon: 2 of 3 backends in use", "not permitted"]
+    assert found.findings[0].node == "n1"
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,11 @@ from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any
 
-from msgspec import convert
+from msgspec import convert, to_builtins
 
+from pyminuteman import __version__
 from pyminuteman.api import schema
+from pyminuteman.api.summary import counts_if_many
 
 STARTED_AT = datetime.now(UTC) - timedelta(minutes=10)
 HOSTILE_SCRIPT = "globalThis.harmed=1"
@@ -37,6 +39,10 @@ def _vip_state(vip: dict[str, Any]) -> str:
     if all(backend["drain"] for backend in missing):
         return "partial" if missing else "in"
     return "degraded"
+
+
+def _in_brief(findings: list[dict[str, Any]], noun: str) -> list[dict[str, Any]]:
+    return to_builtins(counts_if_many([one["state"] for one in findings], noun)) or findings
 
 
 def _finding(state: str, text: str, **about: str) -> dict[str, Any]:
@@ -74,6 +80,7 @@ class PageCluster:
         ]  # fmt: skip
         self.problems: list[dict[str, str]] = []
         self.floating: list[dict[str, Any]] = []
+        self.without_release = {1}  # the members that are too old to tell theirs
         self.held_back: dict[str, Any] | None = None
         self.events: list[dict[str, Any]] = []
         self.oldest = 1
@@ -182,7 +189,8 @@ class PageCluster:
         held = self.held_back
         number = sum(len(vip["backends"]) for vip in self.vips)
         return {
-            "version": 1, "software": "0.2.0", "time": _time(self.now), "cluster": HOSTILE[0] if self.hostile else "production",
+            "version": 1, "software": __version__,
+            "time": _time(self.now), "cluster": HOSTILE[0] if self.hostile else "production",
             "problems": self.problems, "state": "held" if held else "degraded" if self.problems else "running",
             "sources": self.sources,
             "node": {"id": self.ids[0], "name": self.names[self.ids[0]], "endpoint": "10.0.0.1:61420",
@@ -213,7 +221,9 @@ class PageCluster:
                 since = min(backend["since"] for backend in vip["backends"] if backend["state"] != "in")
                 vips.append(_finding(state, text, since=since, vip=vip["vip"]))
         more = [_finding("more", f"{len(vips) - 5} more VIPs")] if len(vips) > 5 else []
-        found = [*nodes, *vips[:5], *more, *(_finding("problem", one["text"]) for one in self.problems)]
+        problems = [_finding("problem", one["text"]) for one in self.problems]
+        found = [*nodes, *vips[:5], *more, *problems]
+        brief = [*_in_brief(nodes, "node"), *_in_brief(vips, "VIP"), *problems]
         drains = [(self.names[one], drain) for one, drain in self.drained.items() if drain]
         drained = [
             _finding("drained", f"{name} drained by {drain['by']}: {drain['reason']}", since=drain["at"], node=name)
@@ -221,7 +231,7 @@ class PageCluster:
         ]
         verdict = "bad" if any(one["state"] == "out" for one in found) else "degraded" if found else "good"
         text = "; ".join(one["text"] for one in found) or f"All is well: {len(self.vips)} VIPs, {len(self.ids)} nodes"
-        return {"verdict": verdict, "text": text, "findings": found, "drained": drained}
+        return {"verdict": verdict, "text": text, "findings": found, "drained": drained, "brief": brief}
 
     def members(self) -> dict[str, Any]:
         rows = []
@@ -232,7 +242,7 @@ class PageCluster:
                 "since": _time(self.since[one]), "endpoint": f"10.0.{i // 250}.{i % 250 + 1}:61420",
                 "addresses": [f"10.0.{i // 250}.{i % 250 + 1}"], "tags": {}, "keys": ["0a1b2c3d"], "epoch": 1,
                 "neighbours": near, "drained": one in self.drained, "drain": self.drained.get(one),
-                "backends": self._backends_of(one), "me": i == 0, "release": None if i == 1 else "0.2.0",
+                "backends": self._backends_of(one), "me": i == 0, "release": None if i in self.without_release else __version__,
             })  # fmt: skip
         return {"version": 1, "members": rows}
 

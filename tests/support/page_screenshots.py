@@ -114,6 +114,7 @@ def main() -> int:
         keep("live", _real(page))
         for name, (nodes, vips, backends, arrange) in pictures.items():
             with page_server(PageCluster(nodes, vips, backends)) as server:
+                server.cluster.without_release.clear()
                 arrange(page, server)
                 picture = page.picture()
                 page.driver.get("about:blank")  # before the server goes

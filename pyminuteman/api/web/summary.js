@@ -35,13 +35,13 @@ export class Summary {
     const all = JSON.stringify([this.lost, this.known]);
     if (!this.known || all === this.all) return; // a link that has the focus keeps it
     this.all = all;
-    const { verdict, text, findings, drained } = this.known;
+    const { verdict, text, findings, brief = findings, drained } = this.known; // an open page can outlast a downgrade
     const now = this.lost ? "unknown" : verdict;
     this.place.className = `summary is-${now}`;
     this.place.replaceChildren(
       shape(now),
-      findings.length
-        ? h("ul", { class: "findings", "aria-label": "What is wrong" }, ...findings.map(finding))
+      brief.length
+        ? h("ul", { class: "findings", "aria-label": "What is wrong" }, ...brief.map(finding))
         : h("p", { class: "findings" }, this.lost ? `The current state is unknown. Last known: ${text}` : text),
       ...(drained.length ? [h("ul", { class: "drained", "aria-label": "Drained" }, ...drained.map(finding))] : []),
     );

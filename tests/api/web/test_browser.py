@@ -153,6 +153,17 @@ def test_a_node_goes_down_and_returns(page: Browser, serve: Serve) -> None:
     page.until("all is well", lambda: page.text(".summary") == "All is well: 3 VIPs, 5 nodes")
 
 
+def test_the_first_line_counts_many_nodes_and_vips(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(10, 8, 80)
+    server = serve(cluster)
+    live(page)
+    for index in range(1, 5):
+        cluster.turn(index, "down")
+    server.tell()
+    findings = "return [...document.querySelectorAll('.findings li')].map(one => one.textContent)"
+    page.until("the counts", lambda: page.run(findings) == ["4 nodes down", "8 VIPs degraded"])
+
+
 def test_marks_are_told_apart_without_colour(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(6)
     cluster.turn(1, "suspect")

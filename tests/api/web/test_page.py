@@ -99,6 +99,14 @@ def test_the_first_line_summarises_problems() -> None:
     assert {"#node=node-3", "#vip=tcp://198.18.0.1:443"} <= {one["href"] for one in read.having("a")}
 
 
+def test_the_first_line_counts_many_nodes_and_vips() -> None:
+    cluster = PageCluster(10, 8, 80)
+    for index in range(1, 5):
+        cluster.turn(index, "down")
+    (banner,) = re.findall(r'(?s)<ul class="findings".*?</ul>', rendered(cluster))
+    assert Reader(banner).text.strip().splitlines() == ["4 nodes down", "8 VIPs degraded"]
+
+
 def test_events_are_strictly_by_time() -> None:
     cluster = PageCluster(3)
     cluster.say("vip_added", "told first")
