@@ -173,6 +173,9 @@ class Replication:
         for want in own:
             if want.owner == sender:
                 continue
+            if self._budget <= 0:  # cutting the other logs into parts would block the loop for nothing
+                self._counters["answers_cut"] += 1
+                break
             parts = self._owners.missing(want, part_bytes=PART_BYTES)
             outputs.extend(SendTo(sender, part) for part in parts if self._spend(_size(part)))
         batch: list[SharedState] = []

@@ -232,6 +232,8 @@ def test_answers_are_bounded_and_the_rest_comes_later() -> None:
     answers = one.handle(want, node(2), cluster.now)
     assert 250 <= len(answers) < 300
     assert one.counters["answers_cut"] == 301 - len(answers)
+    assert one.handle(Want(want.own, ()), node(2), cluster.now) == []
+    assert one.counters["answers_cut"] == 302 - len(answers), "the log is not cut into parts again"
     cluster.run(40)
     assert cluster.agreed
 
