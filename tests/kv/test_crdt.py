@@ -253,3 +253,7 @@ def test_invalid_keys_are_rejected(key: str) -> None:
 
 def test_a_shared_key_is_printed_with_its_kind() -> None:
     assert str(SharedKey.counter("connections")) == "counter:connections"
+
+
+def test_operations_without_arguments_are_values() -> None:
+    assert len({Enable(), Enable(), Disable(), Disable(), Remove(), Remove()}) == 3
