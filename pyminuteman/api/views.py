@@ -199,6 +199,7 @@ def _member(observation: Observation, record: Record, status: MemberStatus, sinc
         me=record.id == observation.me.id,
         release=record.release,
         undrained_ports=observation.undrained_ports.get(record.id, b"").decode(errors="replace").split(),
+        drainable_ports=observation.drainable_ports.get(record.id, b"").decode(errors="replace").split(),
     )
 
 

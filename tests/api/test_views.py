@@ -290,6 +290,7 @@ def test_members_view() -> None:
         "me": True,
         "release": "0.2.0",
         "undrained_ports": [],
+        "drainable_ports": [],
     }
     assert other["release"] is None
     assert (dead["status"], dead["since"], dead["backends"]) == ("down", "2026-11-28T04:17:55.123Z", 1)
