@@ -226,11 +226,11 @@ def test_heartbeats_and_what_is_not_known_change_nothing() -> None:
 def test_agents_that_a_master_remembers_are_waited_for_until_they_come_or_are_given_up() -> None:
     remembered = [{"id": {"value": f"S{number}"}, "hostname": f"10.0.0.{number + 1}"} for number in range(2)]
     state = stream(get_agents={"recovered_agents": [*remembered, {}]})
-    assert state.recovering == {"S0": "10.0.0.1", "S1": "10.0.0.2"}
+    assert state.awaited_agents == {"S0": "10.0.0.1", "S1": "10.0.0.2"}
     state.apply(event("AGENT_ADDED", agent=agent(0)))
-    assert state.recovering == {"S1": "10.0.0.2"}
+    assert state.awaited_agents == {"S1": "10.0.0.2"}
     state.apply(event("AGENT_REMOVED", agent_id={"value": "S1"}))
-    assert state.recovering == {}
+    assert state.awaited_agents == {}
 
 
 # -- anything ----------------------------------------------------------------------------------------------------------

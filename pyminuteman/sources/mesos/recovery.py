@@ -65,7 +65,7 @@ class Recovery:
         self._absent_until = {absent: min(self._absent_until.get(absent, inf), latest) for absent in self._names}
         self._unseen = set(filter(self._is_awaited, self._unseen | unseen.keys()))
         if not state.is_blank:
-            remembered = self._names.keys() | state.recovering.keys()
+            remembered = self._names.keys() | state.awaited_agents.keys()
             self._places = {agent: place for agent, place in self._places.items() if agent in remembered} | state.places
         self._ready_at = min(self._ready_at, now + self._tasks_seconds)
         if not self.is_partial or now >= self._ready_at:
@@ -74,7 +74,7 @@ class Recovery:
     def _unseen_in(self, state: MesosState) -> dict[str, str]:
         if state.is_blank:
             return {_REGISTRY: "the master's first agent"}
-        agents = {agent: f"agent {name}" for agent, name in state.recovering.items() if agent not in self._places}
+        agents = {agent: f"agent {name}" for agent, name in state.awaited_agents.items() if agent not in self._places}
         return agents | {framework: f"framework {framework}" for framework in state.unnamed_frameworks}
 
     def _is_absent(self, task: Task) -> bool:
