@@ -215,7 +215,8 @@ async def test_the_drain_of_a_node_covers_its_ports_only_with_the_setting(tmp_pa
         two.configure()
         assert await awaited(one, 200) == ["n2"], "the drain time of the VIP does not limit it"
         assert await left_open() == [[], []]
-        assert members_view(await one.status.observe()).members[1].drainable_ports == ["10.0.0.2:8000"]
+        members = members_view(await one.status.observe()).members
+        assert [member.drainable_ports for member in members] == [[], ["10.0.0.2:8000"]]
         assert (two.kernel.weights(port), two.kernel.weights(WEB)) == ({2: 1, 9: 0}, {9: 1})
         two.kernel.connect(port, ROW, active=0)
         assert await awaited(one, 31) == []
