@@ -53,9 +53,12 @@ def test_a_doubt_or_a_failed_page_deletes_nothing_while_the_backend_answers() ->
     host.hears(Gossip.SUSPECTED, 1)
     host.knows(reports={(None, key(2)): None})
     assert host.out() == {1: "suspect", 2: "unhealthy"}
+    assert stale(changes, host) == {}
+    assert changes.is_waiting
     for _ in range(60):
         assert stale(changes, host) == {}
         host.run(0.1)
+    assert not changes.is_waiting
     host.fails(REFUSED, 2)
     host.run(1)
     assert stale(changes, host) == {}, "whoever waited for it has long had an answer"

@@ -191,3 +191,9 @@ def test_the_port_of_a_default_check_is_not_looked_for_on_the_host_of_a_containe
 def test_only_a_check_that_connects_and_passes_measures_a_round_trip(default, measured) -> None:
     steering = Watcher(web(2), default=default).steering
     assert steering.round_trips({key(1): replace(PASSES, took_seconds=0.25), key(2): FAILS}) == measured
+
+
+@pytest.mark.parametrize(("rise", "weight", "is_kept"), [(30, 1, True), (30, 0, False), (2, 1, False)])
+def test_a_pass_outlasts_an_objection_only_if_the_backend_was_in_use_and_its_rise_is_long(rise, weight, is_kept) -> None:
+    host = Watcher(web(1, check=replace(HTTP, rise=rise), when_all_fail="refuse"), kernel={1: weight})
+    assert host.steering._keeps_pass((WEB, key(1))) is is_kept

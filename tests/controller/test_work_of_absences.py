@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import count
+from itertools import count, islice
 
 import pytest
 
@@ -195,3 +195,40 @@ def test_a_dead_host_is_probed_again_after_its_probes_were_dropped():
     probes.keep_hosts(())
     cluster.look()
     assert address_of(1) in probes.hosts
+
+
+@pytest.mark.parametrize("dead", [[1], []], ids=["their host is dead", "it is back but has published nothing"])
+def test_the_edits_of_a_live_host_reach_the_orphans_before_the_next_review_is_due(dead):
+    cluster = Cluster(3, lambda host: own_backends(host) if host == 1 else BY_HAND)
+    cluster.set_dead([1])
+    cluster.end_leases()
+    cluster.look()
+    cluster.set_dead(dead)
+    cluster.node.members[id_of(1)] = replace(cluster.node.members[id_of(1)], since=cluster.node.network.now)
+    cluster.look()  # the new orphans cause one more review
+    orphans = cluster.node.controller.orphans
+    assert not orphans.doubted_hosts, "the clients have no other backend"
+    cluster.write(0, own_backends(0))
+    cluster.look()
+    assert orphans.doubted_hosts == {address_of(1)}
+    edited = [VIP(key, [on(address_of(0))], VIPSettings(scheduler="rr")) for key in VIPS]
+    cluster.write(0, BY_HAND | encode([Claim(vip, "file") for vip in edited]))
+    cluster.look()
+    assert {claim.vip.settings.scheduler for claim in orphans.kept.values()} == {"rr"}
+    cluster.look()
+    cluster.write(2, same_file(2))
+    cluster.look()
+    assert not orphans.kept, "a live host now lists the same backends"
+
+
+def test_a_lease_that_ends_between_two_pieces_of_a_look_removes_no_backend():
+    for pause in count():
+        cluster = Cluster(2, own_backends)
+        cluster.set_dead([1])
+        work = cluster.looking()
+        if len(list(islice(work, pause))) < pause:
+            break
+        cluster.end_leases()
+        at_once(cluster.node.controller.update(Changes(own=frozenset(cluster.changed))))
+        assert [len(one.vip.backends) for one in at_once(work).resolutions.values()] == [2, 2, 2], pause
+    assert pause > 3

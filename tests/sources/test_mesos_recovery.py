@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from math import inf
 from typing import Any
 
 import pytest
 
+from pyminuteman.ipvs import Protocol
 from pyminuteman.sources.mesos.recovery import Recovery
-from pyminuteman.sources.mesos.roster import Roster
+from pyminuteman.sources.mesos.roster import Fate, Roster
 from pyminuteman.sources.mesos.state import MesosState
-from pyminuteman.sources.mesos.tasks import TaskMemory
+from pyminuteman.sources.mesos.tasks import TaskMemory, TaskPort
 from pyminuteman.sources.mesos.vips import vips_of
 
 Row = dict[str, Any]
@@ -240,3 +242,11 @@ def test_a_replaced_agent_is_not_waited_for() -> None:
 def test_the_status_names_three_agents() -> None:
     reason = Reader(master([], [], tuple(map(agent, range(1, 6))))).recovery.reason
     assert "agent h1, agent h2, agent h3 and 2 more" in reason
+
+
+def test_two_unknown_ports_are_not_the_same_port() -> None:
+    unknown = (TaskPort(Protocol.TCP, None),)
+    one, two = (replace(found, ports=unknown, addresses=("10.1.0.1",)) for found in MesosState.of_state(WHOLE).tasks())
+    roster = Roster()
+    roster.update([one], lambda _task: Fate.AWAITED, 0)
+    assert roster.update([two], lambda _task: Fate.AWAITED, 1) == [two, one]
