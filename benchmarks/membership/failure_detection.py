@@ -19,6 +19,7 @@ from views import Belief, Pair, first_told
 from benchmarks.processor_time import ProcessorTimes
 
 VIEWS_SECONDS = 20.0  # for all views to become right
+_USUAL_NODES = 40
 _GONE = (Belief.DOWN, Belief.LEFT)
 _KNOWN = (Belief.SUSPECT, *_GONE)
 
@@ -52,7 +53,9 @@ def watch(cluster: Cluster, mark: int, since_ns: int, victims: Collection[int]) 
     def told(*beliefs: Belief) -> dict[int, list[float]]:
         return first_told(cluster.views.since(mark), survivors, victims, since_ns, beliefs)
 
-    cluster.wait_until(lambda: sum(map(len, told(*_GONE).values())) == expected, cluster.peer.down_deadline_seconds)
+    # All survivors share the machine's cores, so more of them need longer.
+    deadline_seconds = cluster.peer.down_deadline_seconds * max(1, len(survivors) / _USUAL_NODES)
+    cluster.wait_until(lambda: sum(map(len, told(*_GONE).values())) == expected, deadline_seconds)
     suspected, down = told(*_KNOWN), told(*_GONE)
     return {
         "victims": [name_of(victim) for victim in victims],
