@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import re
 import tempfile
@@ -149,6 +150,7 @@ def written(plain: object) -> str:
 
 
 def main() -> None:
+    argparse.ArgumentParser(description=__doc__).parse_args()  # so that --help writes nothing
     RECORDED.mkdir(exist_ok=True)
     (RECORDED / "openapi.json").write_text(written(document()))
     (RECORDED / "metrics.txt").write_text(metrics_text())
