@@ -102,7 +102,9 @@ class Bench:
         for name, value in self._settings.items():
             command += ["--set", f"{name}={value}"]
         log = self._stack.enter_context((self.cluster.directory(tester) / "log").open("w"))
-        self.alone = self.cluster.namespaces.start(tester, command, stdout=log, stderr=log)
+        # Linux shares the cores out by session (see "autogroup" in sched(7)), and each of the other daemons has its own.
+        # In ours, this one would split a single share with the listeners of all tasks and the reader of the clocks.
+        self.alone = self.cluster.namespaces.start(tester, command, stdout=log, stderr=log, start_new_session=True)
         each = self.experiment.tasks_per_node
         for number in range(1, ROUNDS + 1):
             tasks = each * number // ROUNDS
