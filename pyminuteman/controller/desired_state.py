@@ -121,7 +121,7 @@ class DesiredStateBuilder:
         ``reach`` is keyed by host address. Hosts not in it are not members, and count as reachable.
         """
         yield from self.judge_changes()
-        self.state = yield from self.table.refreshing(lambda agent: reach.get(agent, Reach.UP))
+        self.state = yield from self.table.refreshing_with(reach)
         new, self._new_authors = self._new_authors, {}
         if changed := {key: author for key, author in new.items() if self.authors.get(key) != author}:
             self.authors = self.authors.with_changes(changed)

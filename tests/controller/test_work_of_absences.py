@@ -10,7 +10,9 @@ import pytest
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import encode
+from pyminuteman.health.results import Result
 from pyminuteman.kv.store import Changes
+from pyminuteman.membership import MemberStatus
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
@@ -34,6 +36,12 @@ def id_of(host: int) -> NodeId:
 def own_backends(host: int) -> dict[str, bytes]:
     """Each host's file lists that host's backends."""
     return BY_HAND | encode([Claim(VIP(key, [on(address_of(host))]), "file") for key in VIPS])
+
+
+def udp_and_hashed(host: int) -> dict[str, bytes]:
+    backends = [on(address_of(host), port) for port in range(1, 6)]
+    vips = VIP(VIPKey.udp("11.0.0.1", 53), backends), VIP(VIPS[0], backends, VIPSettings(scheduler="sh"))
+    return BY_HAND | encode([Claim(vip, "file") for vip in vips])
 
 
 def same_file(_host: int) -> dict[str, bytes]:
@@ -75,6 +83,14 @@ class Cluster:
     def set_dead(self, hosts) -> None:
         self.dead = set(hosts)
         self.node.members = members(*((one, DOWN if host in self.dead else ALIVE) for host, one in enumerate(self.records)))
+
+    def probe(self, seconds: float, silent) -> None:
+        """Let the probes run, without a look."""
+        network = self.node.network
+        network.answers = dict.fromkeys(map(address_of, silent), Result.SILENT)
+        until = network.now + seconds
+        while network.now < until:
+            network.step(until)
 
     def end_leases(self) -> None:
         replica = self.node.replica
@@ -126,6 +142,8 @@ def cost_of_a_change(size: int, shape, *, dead: int, have_leases_ended: bool = F
     cluster = Cluster(size, shape)
     cluster.set_dead(range(size - dead, size))
     cluster.look()
+    cluster.probe(15, silent=cluster.dead)
+    cluster.look()
     if have_leases_ended:
         cluster.end_leases()
     cluster.look(10)
@@ -136,12 +154,12 @@ def cost_of_a_change(size: int, shape, *, dead: int, have_leases_ended: bool = F
     return cost
 
 
-@pytest.mark.parametrize("shape", [own_backends, same_file])
-def test_a_change_only_compares_each_member_and_visits_no_claim_of_the_dead(shape):
+@pytest.mark.parametrize("shape", [own_backends, same_file, udp_and_hashed])
+def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
     among_few, among_many = cost_of_a_change(24, shape, dead=0), cost_of_a_change(192, shape, dead=0)
-    assert among_many - among_few <= 2 * (192 - 24)
+    assert among_many - among_few < 24
     for have_leases_ended in (False, True):
-        assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 40 * 24
+        assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 20 * 24
 
 
 def random_entries(rng, host: int) -> dict[str, bytes]:
@@ -155,9 +173,8 @@ def random_entries(rng, host: int) -> dict[str, bytes]:
     return BY_HAND | encode(claims)
 
 
-@pytest.mark.parametrize("seed", range(60))
-def test_a_review_that_is_left_out_would_have_changed_nothing(seed):
-    rng = seeded("reviews", seed)
+def twins_after_each_event(rng):
+    """Two clusters that meet the same random events, and the seconds until their next look."""
     first = [random_entries(rng, host) for host in range(6)]
     usual, thorough = Cluster(6, first.__getitem__), Cluster(6, first.__getitem__)
     for _ in range(40):
@@ -170,10 +187,36 @@ def test_a_review_that_is_left_out_would_have_changed_nothing(seed):
                 cluster.end_leases()
             elif host not in cluster.dead:
                 cluster.write(host, entries)
-        thorough.node.controller.orphans._inputs = None
-        assert usual.look(after).services == thorough.look(after).services
+        yield usual, thorough, after
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_a_review_that_is_left_out_would_have_changed_nothing(seed):
+    for usual, thorough, after in twins_after_each_event(seeded("reviews", seed)):
         one, other = usual.node.controller.orphans, thorough.node.controller.orphans
+        other._inputs = other.absences._followed = None
+        assert usual.look(after).services == thorough.look(after).services
         assert (one.kept, one.doubted_hosts, one.entries) == (other.kept, other.doubted_hosts, other.entries)
+
+
+def hosts_of(cluster: Cluster):
+    hosts = cluster.node.controller.states.hosts
+    probed = {address: (probes.daemon, probes.backends, probes.verdict) for address, probes in hosts.probed.items()}
+    return hosts.reach, hosts.silent, hosts.away, hosts.returned, set(hosts.graded), hosts.dead, probed
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_a_decision_on_hosts_that_is_left_out_would_have_changed_nothing(seed):
+    rng = seeded("decisions", seed)
+    for usual, thorough, after in twins_after_each_event(rng):
+        silent = usual.dead - {rng.randrange(30)}  # at times, a host answers without its daemon
+        usual.probe(after, silent)
+        thorough.probe(after, silent)
+        hosts = thorough.node.controller.states.hosts
+        hosts._inputs = None
+        hosts._changed.update(map(address_of, range(6)))
+        assert usual.look().services == thorough.look().services
+        assert hosts_of(usual) == hosts_of(thorough)
 
 
 def test_a_withdrawn_tombstone_does_not_end_a_definition_later():
@@ -185,6 +228,27 @@ def test_a_withdrawn_tombstone_does_not_end_a_definition_later():
     cluster.write(0, own_backends(0))
     cluster.set_dead([1])
     assert [len(one.vip.backends) for one in cluster.look().resolutions.values()] == [2, 2, 2]
+
+
+def test_a_backend_that_is_added_to_a_dead_host_is_probed_and_counts_as_dead():
+    cluster = Cluster(2, own_backends)
+    cluster.set_dead([1])
+    cluster.look()
+    cluster.probe(15, silent=[1])
+    cluster.look()
+    added = on(address_of(1), 81)
+    cluster.write(0, own_backends(0) | encode([Claim(VIP(SMALL, [added]), "file")]))
+    assert added.key in cluster.look().dead
+    assert added.key in cluster.node.controller.states.probes.hosts[address_of(1)].backends
+
+
+def test_the_last_resort_of_a_udp_vip_is_the_host_that_has_left_and_not_the_silent_one():
+    vip = VIP(VIPKey.udp("11.0.0.1", 53), [on(address_of(1)), on(address_of(2))])
+    cluster = Cluster(3, lambda host: BY_HAND | encode([] if host else [Claim(vip, "file")]))
+    cluster.node.members = members(*zip(cluster.records, (ALIVE, DOWN, MemberStatus.LEFT), strict=True))
+    cluster.look()
+    cluster.probe(15, silent=[1])
+    assert [address for address, weight in cluster.node.weights().items() if weight] == [address_of(2)]
 
 
 def test_a_dead_host_is_probed_again_after_its_probes_were_dropped():

@@ -6,7 +6,7 @@ to be dead, so that those clients get a reset. Which backends take connections i
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping
 from math import inf
 from typing import Final, NamedTuple
 
@@ -39,6 +39,7 @@ class HostStates:
         departed: Those of them that have left or shut down.
         silent: Those of them that have ignored this host's own probe, or have shut down.
         away: Those of them that have ignored its probes for three seconds.
+        graded: Those of them whose silence can make a difference to the grade of a backend.
         returned: The hosts that were silent, and have just become reachable.
         probed: The hosts that are to be probed.
         dead: The hosts that have been silent for ten seconds, each with the backends that it has, or had when it fell silent.
@@ -55,6 +56,7 @@ class HostStates:
         self.silent: set[str] = set()
         self.returned: set[str] = set()
         self.away: set[str] = set()
+        self.graded: list[str] = []
         self.probed: dict[str, HostProbes] = {}
         self.dead: dict[str, Collection[BackendKey]] = {}
         self.dead_without_daemon: frozenset[BackendKey] = frozenset()
@@ -63,18 +65,40 @@ class HostStates:
         self.unattended: frozenset[str] = frozenset()
         self.again_at = inf
         self._table = table
-        self._to_probe: dict[str, tuple[Sequence[tuple[VIP, Backend]], HostProbes]] = {}
-        """For each probed host, its backends as they were last given to its probes."""
         self._probes = probes
+        self._changed = table.watch_agents()
+        """The hosts whose backends have changed since the last decision."""
+        self._unheard: set[str] = set()
+        self._inputs: object = None
 
     def decide(self, news: Mapping[str, HostNews], now: float) -> None:
         """Update the attributes, and probe the hosts whose daemons are not heard."""
+        without_daemon = self.waited_for | self.dead_without_daemon
+        inputs = dict(news), dict(self.watched), without_daemon, self._table.own_addresses, self._probes.host_changes
+        if inputs != self._inputs or self._may_be_outdated():
+            self._decide(news, now)
+        else:
+            self.returned = set()
+        self._inputs = inputs
+        self._changed.clear()
+
+    def _may_be_outdated(self) -> bool:
+        """Whether the time or the table may lead to another decision from the same news and probes."""
+        if self.again_at < inf:
+            return True
+        if self.waited_for or self.dead_without_daemon:
+            return True  # the table knows no host of these backends, so it does not report their changes
+        return not self._changed.isdisjoint(self._unheard | self.watched.keys())
+
+    def _decide(self, news: Mapping[str, HostNews], now: float) -> None:
+        self._unheard = set()
         self.again_at = inf
         self.reach = {}
         probed: dict[str, HostProbes] = {}
         for address, (gossip, port) in news.items():
             if gossip is Gossip.ALIVE or address in self._table.own_addresses:
                 continue
+            self._unheard.add(address)
             if gossip is not Gossip.LEFT and self._has_or_had_backends(address, now):
                 probes = probed[address] = self._probe(BackendKey(address, port), now)
                 reach = rule.grade_host(gossip, probes.verdict, has_lasted=probes.has_lasted)
@@ -86,10 +110,18 @@ class HostStates:
                 self.reach[address] = reach
         self.departed = {host: _DEPARTURES[news[host].gossip] for host in self.reach if news[host].gossip in _DEPARTURES}
         self._sum_up(probed)
-        self.probed = probed | self._decide_without_daemon(news, now)
-        for address in sorted(self.watched.keys() - self.probed.keys()):
-            self.probed[address] = self._probe(BackendKey(address, self.watched[address]), now)
-        self._to_probe = {address: known for address, known in self._to_probe.items() if address in self.probed}
+        self.graded = self._to_grade()
+        probed |= self._decide_without_daemon(news, now)
+        for address in sorted(self.watched.keys() - probed.keys()):
+            probed[address] = self._probe(BackendKey(address, self.watched[address]), now)
+        self.probed = probed
+
+    def _to_grade(self) -> list[str]:
+        """The backends of hosts that are down serve only as a last resort. There, a host that has left beats a silent one."""
+        hosts = [host for host in self.reach if host in self._table.agents]
+        if any(self.departed.get(host) is Reason.LEFT for host in hosts):
+            return hosts
+        return [host for host in hosts if self.reach[host] is not Reach.DOWN]
 
     def _decide_without_daemon(self, members: Container[str], now: float) -> dict[str, HostProbes]:
         """Return the hosts that are probed. One that is dead has no connections any more, and is probed until it is back."""
@@ -121,14 +153,15 @@ class HostStates:
         self.unattended = frozenset(unattended)
 
     def _probe(self, daemon: BackendKey, now: float) -> HostProbes:
-        vip_backends = self._table.all_backends_on(daemon.address)
-        given, probes = self._to_probe.get(daemon.address, ((), None))
-        if probes is None or not _are_same(given, vip_backends) or not self._is_current(probes, daemon):
-            probes = self._probes.host(daemon, _probeable(vip_backends), now, seen=(backend.key for _, backend in vip_backends))
-        self._to_probe[daemon.address] = vip_backends, probes
-        return probes
+        probes = self.probed.get(daemon.address)
+        if probes is not None and self._is_current(probes, daemon):
+            return probes
+        vip_backends = list(self._table.backends_on(daemon.address))
+        return self._probes.host(daemon, _probeable(vip_backends), now, seen=(backend.key for _, backend in vip_backends))
 
     def _is_current(self, probes: HostProbes, daemon: BackendKey) -> bool:
+        if daemon.address in self._changed:
+            return False
         if self._probes.hosts.get(daemon.address) is not probes:
             return False
         return probes.daemon == daemon and probes.has_daemon
@@ -144,11 +177,6 @@ class HostStates:
             return False  # they have been removed by now
         self.again_at = now + DEAD_SECONDS
         return True
-
-
-def _are_same(one: Sequence[tuple[VIP, Backend]], other: Sequence[tuple[VIP, Backend]]) -> bool:
-    """Whether a host has the same backends. A change on another host makes a new VIP, which does not count."""
-    return one is other or [(vip.key, backend) for vip, backend in one] == [(vip.key, backend) for vip, backend in other]
 
 
 def _probeable(vip_backends: Iterable[tuple[VIP, Backend]]) -> list[BackendKey]:

@@ -93,6 +93,7 @@ class Probes:
 
     Attributes:
         policy: That of this node's checks, whose ``rise`` and timeout apply to probes that repeat a check.
+        host_changes: Grows when the probes of a host end, or have a result that may change a decision.
     """
 
     def __init__(self, rng: Random) -> None:
@@ -100,6 +101,7 @@ class Probes:
         self.hosts: dict[str, HostProbes] = {}
         self.policy = CheckPolicy()
         self.probes_total = 0
+        self.host_changes = 0
         self.rng = rng
         self._urgent: _Queue = []
         self._of_failing: _Queue = []
@@ -231,14 +233,16 @@ class Probes:
 
     def keep_hosts(self, addresses: Collection[str]) -> None:
         """Stop probing all other hosts."""
-        self.hosts = {address: probes for address, probes in self.hosts.items() if address in addresses}
+        for address in self.hosts.keys() - addresses:
+            del self.hosts[address]
+            self.host_changes += 1
 
     def note_packets(self, address: str, now: float) -> None:
         """IPVS has counted packets from a host on open connections."""
         probes = self.hosts.get(address)
         # IPVS also counts the ICMP errors that say that the host is gone (handle_response_icmp in ip_vs_core.c).
         if probes is not None and now - probes.unreachable_at > DEAD_SECONDS:
-            _record_host(probes, now, answered=True)
+            self.host_changes += _record_host(probes, now, answered=True)
 
     # Running them
 
@@ -288,6 +292,7 @@ class Probes:
             if result is Result.REFUSED:  # its own refusals pass, so this one is the network's
                 probes.unreachable_at = now
             is_news = _record_host(probes, now, answered=result is Result.PASSED)
+            self.host_changes += is_news
             pause = _host_pause_seconds(probes)
         else:
             is_news = self._record_backend(probes, probe, result, now, is_late=is_late)
