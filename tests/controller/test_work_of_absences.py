@@ -251,6 +251,18 @@ def test_the_last_resort_of_a_udp_vip_is_the_host_that_has_left_and_not_the_sile
     assert [address for address, weight in cluster.node.weights().items() if weight] == [address_of(2)]
 
 
+def test_a_failed_tcp_probe_does_not_take_a_dead_host_out_of_the_last_resort_of_a_udp_vip():
+    backends = [on(address_of(1)), on(address_of(2))]
+    tcp, udp = VIP(VIPKey.tcp("11.0.0.1", 53), backends), VIP(VIPKey.udp("11.0.0.1", 53), backends)
+    cluster = Cluster(3, lambda host: BY_HAND | encode([] if host else [Claim(tcp, "file"), Claim(udp, "file")]))
+    cluster.node.controller.states.suspect(tcp, backends[:1], Result.SILENT, cluster.node.network.now)
+    cluster.set_dead([1, 2])
+    cluster.look()
+    cluster.probe(15, silent=[1, 2])
+    [(_, rows)] = cluster.look().resolutions[udp.key].services
+    assert [row.weight for row in rows] == [1, 1]
+
+
 def test_a_dead_host_is_probed_again_after_its_probes_were_dropped():
     cluster = Cluster(2, own_backends)
     cluster.set_dead([1])

@@ -39,7 +39,7 @@ class HostStates:
         departed: Those of them that have left or shut down.
         silent: Those of them that have ignored this host's own probe, or have shut down.
         away: Those of them that have ignored its probes for three seconds.
-        graded: Those of them whose silence can make a difference to the grade of a backend.
+        graded: Those of them that are not both down and silent. The backends of the others would all get the same grade.
         returned: The hosts that were silent, and have just become reachable.
         probed: The hosts that are to be probed.
         dead: The hosts that have been silent for ten seconds, each with the backends that it has, or had when it fell silent.
@@ -110,18 +110,11 @@ class HostStates:
                 self.reach[address] = reach
         self.departed = {host: _DEPARTURES[news[host].gossip] for host in self.reach if news[host].gossip in _DEPARTURES}
         self._sum_up(probed)
-        self.graded = self._to_grade()
+        self.graded = [host for host, reach in self.reach.items() if reach is Reach.SUSPECT or host not in self.silent]
         probed |= self._decide_without_daemon(news, now)
         for address in sorted(self.watched.keys() - probed.keys()):
             probed[address] = self._probe(BackendKey(address, self.watched[address]), now)
         self.probed = probed
-
-    def _to_grade(self) -> list[str]:
-        """The backends of hosts that are down serve only as a last resort. There, a host that has left beats a silent one."""
-        hosts = [host for host in self.reach if host in self._table.agents]
-        if any(self.departed.get(host) is Reason.LEFT for host in hosts):
-            return hosts
-        return [host for host in hosts if self.reach[host] is not Reach.DOWN]
 
     def _decide_without_daemon(self, members: Container[str], now: float) -> dict[str, HostProbes]:
         """Return the hosts that are probed. One that is dead has no connections any more, and is probed until it is back."""
