@@ -38,6 +38,11 @@ def own_backends(host: int) -> dict[str, bytes]:
     return BY_HAND | encode([Claim(VIP(key, [on(address_of(host))]), "file") for key in VIPS])
 
 
+def own_vips(host: int) -> dict[str, bytes]:
+    keys = [VIPKey.tcp(f"11.0.{number}.{1 + host}", 80) for number in range(2, 10)]
+    return BY_HAND | encode([Claim(VIP(key, [on(address_of(host))]), "file") for key in keys])
+
+
 def udp_and_hashed(host: int) -> dict[str, bytes]:
     backends = [on(address_of(host), port) for port in range(1, 6)]
     vips = VIP(VIPKey.udp("11.0.0.1", 53), backends), VIP(VIPS[0], backends, VIPSettings(scheduler="sh"))
@@ -160,6 +165,11 @@ def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
     assert among_many - among_few < 24
     for have_leases_ended in (False, True):
         assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 20 * 24
+
+
+def test_a_change_visits_no_other_vip_of_the_dead():
+    among_live = cost_of_a_change(48, own_vips, dead=0)
+    assert cost_of_a_change(48, own_vips, dead=24, have_leases_ended=True) - among_live < 20 * 24
 
 
 def random_entries(rng, host: int) -> dict[str, bytes]:
