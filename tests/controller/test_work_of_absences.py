@@ -143,12 +143,13 @@ def test_the_work_of_many_deaths_grows_no_faster_than_the_cluster_and_comes_in_p
     assert max(large) < sum(large) / 5
 
 
-def cost_of_a_change(size: int, shape, *, dead: int, have_leases_ended: bool = False) -> int:
+def cost_of_a_change(size: int, shape, *, dead: int, have_leases_ended: bool = False, are_probed: bool = True) -> int:
     cluster = Cluster(size, shape)
     cluster.set_dead(range(size - dead, size))
     cluster.look()
-    cluster.probe(15, silent=cluster.dead)
-    cluster.look()
+    if are_probed:
+        cluster.probe(15, silent=cluster.dead)
+        cluster.look()
     if have_leases_ended:
         cluster.end_leases()
     cluster.look(10)
@@ -165,6 +166,14 @@ def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
     assert among_many - among_few < 24
     for have_leases_ended in (False, True):
         assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 20 * 24
+
+
+@pytest.mark.parametrize("shape", [own_backends, same_file])
+@pytest.mark.parametrize("have_leases_ended", [False, True])
+def test_a_change_visits_no_claim_of_hosts_that_are_only_suspected(shape, have_leases_ended):
+    among_live = cost_of_a_change(192, shape, dead=0, are_probed=False)
+    cost = cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended, are_probed=False)
+    assert cost - among_live < 40 * 24
 
 
 def test_a_change_visits_no_other_vip_of_the_dead():
