@@ -6,7 +6,7 @@ others are summed up once for all of the absent ones.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, lru_cache
 from operator import attrgetter
@@ -25,22 +25,44 @@ def node_of(claim: Claim) -> NodeId:
     return _parse(claim.node)
 
 
-class _Index:
-    """Which of some claims' nodes speak for a backend. It is made on demand, and also serves for a part of those claims."""
+class Hosts:
+    """Which nodes are on which hosts. ``addresses`` are those of all members and of this node."""
 
-    def __init__(self, claims: Sequence[Claim], addresses: Addresses) -> None:
-        self._claims = claims
-        self._addresses = addresses
-
-    def speakers_for(self, backend: Backend) -> Iterator[str]:
-        for nodes in self._listing.get((backend.address, backend.port), ()):
-            yield from nodes
-        # A host that was reinstalled speaks for its own backends again, as another node.
-        yield from self._on_host.get(backend.agent or backend.address, ())
+    def __init__(self, addresses: Addresses) -> None:
+        self.addresses = addresses
 
     @cached_property
-    def _listing(self) -> dict[tuple[str, int], list[list[str]]]:
-        """By address and port. Plain tuples are hashed several times faster than keys."""
+    def nodes_at(self) -> dict[str, list[str]]:
+        """By address."""
+        nodes: dict[str, list[str]] = {}
+        for node, addresses in self.addresses.items():
+            for address in addresses:
+                nodes.setdefault(address, []).append(str(node))
+        return nodes
+
+    def own_backends(self, claim: Claim) -> list[Backend]:
+        """The backends of a claim that are on its node's host."""
+        if (host := self.addresses.get(node_of(claim))) is not None:
+            return [one for one in claim.vip.backends if (one.agent or one.address) in host]
+        # This node has never met it, so any host that is no member may be its own.
+        return [one for one in claim.vip.backends if one.agent and one.agent not in self.nodes_at]
+
+
+class _Index:
+    """What some claims list. It is made on demand, and also serves for a part of those claims."""
+
+    def __init__(self, claims: Sequence[Claim]) -> None:
+        self._claims = claims
+
+    @cached_property
+    def addresses(self) -> set[str]:
+        """Those of all backends. This is far quicker to make than :attr:`nodes`, and usually shows that it is not needed."""
+        vips = {id(claim.vip): claim.vip for claim in self._claims}
+        return {backend.address for vip in vips.values() for backend in vip.backends}
+
+    @cached_property
+    def nodes(self) -> dict[tuple[str, int], list[list[str]]]:
+        """The nodes that list each address and port. Plain tuples are hashed several times faster than keys."""
         copies: dict[int, list[str]] = {}  # equal claims of many nodes share one object
         listing: dict[tuple[str, int], list[list[str]]] = {}
         for claim in self._claims:
@@ -50,22 +72,14 @@ class _Index:
             nodes.append(claim.node)
         return listing
 
-    @cached_property
-    def _on_host(self) -> dict[str, list[str]]:
-        hosts: dict[str, list[str]] = {}
-        for claim in self._claims:
-            for address in self._addresses.get(node_of(claim), ()):
-                hosts.setdefault(address, []).append(claim.node)
-        return hosts
-
 
 class Rivals:
-    """Some claims on one VIP. ``addresses`` are those of all members and of this node."""
+    """Some claims on one VIP."""
 
-    def __init__(self, claims: Sequence[Claim], addresses: Addresses, index: _Index | None = None) -> None:
+    def __init__(self, claims: Sequence[Claim], hosts: Hosts, index: _Index | None = None) -> None:
         self.claims = claims
-        self._addresses = addresses
-        self._index = index or _Index(claims, addresses)
+        self._hosts = hosts
+        self._index = index or _Index(claims)
         self._nodes = {claim.node for claim in claims}
         self._claimants = {claim.claimant for claim in claims}
 
@@ -82,7 +96,7 @@ class Rivals:
         """The claims of all other nodes."""
         if node not in self._nodes:
             return self
-        return Rivals([claim for claim in self.claims if claim.node != node], self._addresses, self._index)
+        return Rivals([claim for claim in self.claims if claim.node != node], self._hosts, self._index)
 
     def leave_of(self, orphan: Claim, *, is_written: bool) -> Claim | None:
         """What stays of an orphan beside them; the same object if all of it does."""
@@ -90,13 +104,20 @@ class Rivals:
             return orphan
         if self._rule_out(orphan, is_written=is_written):
             return None
-        own = on_own_host(orphan, self._addresses)
+        own = self._hosts.own_backends(orphan)
         if is_written and len(own) < len(orphan.vip.backends):
             return None
-        rest = [one for one in own if self._nodes.isdisjoint(self._index.speakers_for(one))]
+        rest = [one for one in own if not self._speak_for(one)]
         if len(rest) == len(orphan.vip.backends) > 0:
             return orphan
         return replace(orphan, vip=orphan.vip.with_backends(rest)) if rest else None
+
+    def _speak_for(self, backend: Backend) -> bool:
+        if not self._nodes.isdisjoint(self._hosts.nodes_at.get(backend.agent or backend.address, ())):
+            return True  # a host that was reinstalled speaks for its own backends again, as another node
+        if backend.address not in self._index.addresses:
+            return False
+        return any(not self._nodes.isdisjoint(nodes) for nodes in self._index.nodes.get((backend.address, backend.port), ()))
 
     def _rule_out(self, orphan: Claim, *, is_written: bool) -> bool:
         if orphan.node in self._nodes:
@@ -106,13 +127,3 @@ class Rivals:
         if is_written:
             return False
         return not self._have_one_setting or self.settings != orphan.vip.settings
-
-
-def on_own_host(claim: Claim, addresses: Addresses) -> list[Backend]:
-    """The backends of a claim that are on its node's host."""
-    if (host := addresses.get(node_of(claim))) is not None:
-        return [one for one in claim.vip.backends if (one.agent or one.address) in host]
-    # This node has never met it, so any host that is no member may be its own.
-    hosted = [one for one in claim.vip.backends if one.agent]
-    of_members = set().union(*addresses.values()) if hosted else set()
-    return [one for one in hosted if one.agent not in of_members]
