@@ -10,6 +10,7 @@ import pytest
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import encode
+from pyminuteman.controller.claims.orphans import SILENT_SECONDS
 from pyminuteman.health.results import Result
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership import MemberStatus
@@ -165,7 +166,7 @@ def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
     among_few, among_many = cost_of_a_change(24, shape, dead=0), cost_of_a_change(192, shape, dead=0)
     assert among_many - among_few < 24
     for have_leases_ended in (False, True):
-        assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 20 * 24
+        assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 8 * 24
 
 
 @pytest.mark.parametrize("shape", [own_backends, same_file])
@@ -178,7 +179,91 @@ def test_a_change_visits_no_claim_of_hosts_that_are_only_suspected(shape, have_l
 
 def test_a_change_visits_no_other_vip_of_the_dead():
     among_live = cost_of_a_change(48, own_vips, dead=0)
-    assert cost_of_a_change(48, own_vips, dead=24, have_leases_ended=True) - among_live < 20 * 24
+    assert cost_of_a_change(48, own_vips, dead=24, have_leases_ended=True) - among_live < 8 * 24
+
+
+def cost_of_an_addition(cluster: Cluster) -> int:
+    """Host 0 adds a backend to a VIP that all hosts list."""
+    added = on(address_of(0), 99)
+    cluster.write(0, cluster.entries[0] | encode([Claim(VIP(VIPS[0], [added]), "file")]))
+    cost = sum(cluster.pieces(0.1))
+    assert added in cluster.look().resolutions[VIPS[0]].vip.backends
+    return cost
+
+
+def long_after_deaths(cluster: Cluster, dead, *, have_leases_ended: bool) -> Cluster:
+    cluster.set_dead(dead)
+    for step, seconds in enumerate((0, 15, 5, 15, 15, 1, 1)):
+        if have_leases_ended and step == 2:
+            cluster.end_leases()
+        cluster.probe(seconds, silent=dead)
+        cluster.look()
+    return cluster
+
+
+def same_long_file(host: int) -> dict[str, bytes]:
+    return same_file(host) | own_vips(0)
+
+
+@pytest.mark.parametrize("shape", [own_backends, same_long_file])
+@pytest.mark.parametrize("have_leases_ended", [False, True])
+def test_a_change_of_a_vip_that_the_dead_list_too_costs_about_the_same(shape, have_leases_ended):
+    cluster = long_after_deaths(Cluster(96, shape), range(84, 96), have_leases_ended=have_leases_ended)
+    assert cost_of_an_addition(cluster) < 1.2 * cost_of_an_addition(Cluster(96, shape))
+
+
+def test_a_change_searches_no_other_vip_whose_clients_have_met_a_dead_host():
+    cluster = Cluster(96, own_backends)
+    states = cluster.node.controller.states
+    for key in VIPS:
+        states.suspect(states.table.vips[key], [on(address_of(95))], Result.SILENT, cluster.node.network.now)
+    long_after_deaths(cluster, [95], have_leases_ended=False)
+    states.usable = lambda vip, _family: pytest.fail(f"it has searched {vip.key}")
+    cost_of_an_addition(cluster)
+    assert len(states.ejected) == len(VIPS)
+
+
+def test_a_backend_that_has_died_with_its_host_returns_with_it():
+    cluster = Cluster(2, own_backends)
+    states = cluster.node.controller.states
+    states.suspect(states.table.vips[VIPS[0]], [on(address_of(1))], Result.SILENT, cluster.node.network.now)
+    long_after_deaths(cluster, [1], have_leases_ended=True)
+    assert states.ejections_total == len(VIPS)
+    cluster.probe(10, silent=[])
+    cluster.look()
+    cluster.probe(1, silent=[])
+    assert [[row.weight for row in rows] for rows in cluster.look().services.values()] == [[1, 1]] * len(VIPS)
+    assert states.ejections_total == len(VIPS)
+
+
+def with_a_dead_reader() -> Cluster:
+    """Host 2 was the only one to read a registry, whose backend is on host 1."""
+    read = encode([Claim(VIP(SMALL, [on(address_of(1))]), "consul")])
+    cluster = Cluster(3, lambda host: read if host == 2 else own_backends(host))
+    return long_after_deaths(cluster, [2], have_leases_ended=True)
+
+
+def test_a_change_does_not_review_the_orphans_of_a_registry_that_answer():
+    cluster = with_a_dead_reader()
+    cluster.node.controller.states.answers = lambda vip, now: pytest.fail(f"it has reviewed {vip.key} at {now}")
+    cluster.write(0, BY_HAND)
+    assert SMALL in cluster.look(0.1).resolutions
+
+
+def test_constant_changes_do_not_keep_a_silent_orphan_of_a_registry():
+    cluster = with_a_dead_reader()
+    for second in range(40):
+        cluster.probe(1, silent=[1, 2])
+        cluster.write(0, own_backends(0) if second % 2 else BY_HAND)
+        is_served = SMALL in cluster.look().resolutions
+        assert is_served or second >= SILENT_SECONDS
+    assert not is_served
+
+
+def tombstones_on(cluster: Cluster, host: int, ending: bytes) -> dict[str, bytes]:
+    version = b"%d %d" % (cluster.node.replica.lapses.version_of(id_of(host)) or (0, 0))
+    heads = [key for key in cluster.entries.get(host, ()) if key.startswith("vip/") and key.count("/") == 1]
+    return {f"absent/replaced/{id_of(host)}/{head}": version + ending for head in heads}
 
 
 def random_entries(rng, host: int) -> dict[str, bytes]:
@@ -199,6 +284,8 @@ def twins_after_each_event(rng):
     for _ in range(40):
         host, event, after = rng.randrange(6), rng.random(), rng.choice([0.1, 0.1, 0.1, 4])
         entries = random_entries(rng, host)
+        if event > 0.85:
+            entries = usual.entries.get(host, {}) | tombstones_on(usual, rng.randrange(6), rng.choice([b"", b" defined"]))
         for cluster in (usual, thorough):
             if event < 0.15:
                 cluster.set_dead(cluster.dead ^ {host})
@@ -221,7 +308,9 @@ def test_a_review_that_is_left_out_would_have_changed_nothing(seed):
 def hosts_of(cluster: Cluster):
     hosts = cluster.node.controller.states.hosts
     probed = {address: (probes.daemon, probes.backends, probes.verdict) for address, probes in hosts.probed.items()}
-    return hosts.reach, hosts.silent, hosts.away, hosts.returned, set(hosts.graded), hosts.dead, probed
+    cuts = cluster.node.controller.states.cuts
+    believed = cuts.dead, cuts.spared, cuts.hearing.believed, cuts.hearing.told, cuts.hearing.again_at
+    return hosts.reach, hosts.silent, hosts.away, hosts.returned, set(hosts.graded), hosts.dead, probed, believed
 
 
 @pytest.mark.parametrize("seed", range(30))
@@ -240,9 +329,7 @@ def test_a_decision_on_hosts_that_is_left_out_would_have_changed_nothing(seed):
 
 def test_a_withdrawn_tombstone_does_not_end_a_definition_later():
     cluster = Cluster(2, own_backends)
-    head = next(key for key in own_backends(1) if key.startswith("vip/"))
-    version = b"%d %d" % cluster.node.replica.lapses.version_of(id_of(1))
-    cluster.write(0, own_backends(0) | {f"absent/replaced/{id_of(1)}/{head}": version})
+    cluster.write(0, own_backends(0) | tombstones_on(cluster, 1, b""))
     cluster.look()
     cluster.write(0, own_backends(0))
     cluster.set_dead([1])
