@@ -315,3 +315,14 @@ def test_a_vip_without_a_second_chance_differs_only_in_an_entry_that_earlier_rel
     assert [claim.vip for claim in table.all()] == vips[1:]
     table.update(owner, extra, None)
     assert [claim.vip for claim in table.all()] == vips[:1]
+
+
+def test_the_claims_on_a_named_vip_are_without_those_on_its_other_ports():
+    keys = [VIPKey.parse(f"tcp:///web@marathon:{port}") for port in (80, 443)]
+    table = ClaimTable()
+    for owner in (NodeId(b"\1" * 16), NodeId(b"\2" * 16)):
+        for key, value in encode(Claim(VIP(one), "file") for one in keys).items():
+            table.update(owner, key, value)
+    assert len(table.places()) == 1
+    for key in keys:
+        assert [claim.vip.key for claim in table.claims(key)] == [key, key]
