@@ -229,6 +229,7 @@ def test_a_backend_that_has_died_with_its_host_returns_with_it():
     states.suspect(states.table.vips[VIPS[0]], [on(address_of(1))], Result.SILENT, cluster.node.network.now)
     long_after_deaths(cluster, [1], have_leases_ended=True)
     assert states.ejections_total == len(VIPS)
+    assert [len(rows) for rows in cluster.look().services.values()] == [1] * len(VIPS)
     cluster.probe(10, silent=[])
     cluster.look()
     cluster.probe(1, silent=[])
