@@ -46,6 +46,10 @@ class Listing:
         with self._device() as device:
             return device.present()
 
+    def floating_of_others(self) -> frozenset[str]:
+        """The floating addresses that the last :meth:`content` left unguarded, because another program had them."""
+        return self._elsewhere.intersection(self._settings.floating)
+
     def content(
         self,
         firewall: VIPFirewall,

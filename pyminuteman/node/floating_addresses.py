@@ -59,6 +59,8 @@ class FloatingAddresses:
         """Both are by address and cause."""
         self._holders: dict[str, NodeId] = {}
         """The last known holder of each address."""
+        self._given_up: frozenset[str] = frozenset()
+        """The addresses that another program has given up, and that the packet filter does not guard yet."""
         self._is_leaving = False
 
     # For the control loop and the status
@@ -108,12 +110,19 @@ class FloatingAddresses:
         served = None if in_kernel is None else frozenset(key.address for key in in_kernel)
         if self._is_leaving:
             served = frozenset()
+        self._guard_given_up()
         may_take = self._setup.guarded_floating()
         fitness = {segment: self._fitness(segment, works, now) for segment in self._keeper.segments}
         wishes = {segment: self._wishes(segment, own, served, len(members) + 1) for segment, own in fitness.items()}
         self._keeper.wish(wishes, may_take)
         self._views = [self._view(address, fitness, may_take & (served or frozenset())) for address in self._addresses]
         self._follow_views(now)
+
+    def _guard_given_up(self) -> None:
+        """No address is taken without its guard, and the next regular audit may be a minute away."""
+        before, self._given_up = self._given_up, self._setup.floating_of_others() - self._keeper.used_by_others
+        if self._given_up - before:
+            self._runner.reconcilers[""].wake(audit=True)
 
     # The services
 

@@ -96,6 +96,22 @@ def test_addresses_of_others_are_left_alone_until_they_are_free(tmp_path: Path) 
                 lan.wait_for_holder(lan.others(holder), address)
 
 
+def test_an_address_that_another_program_gives_up_is_guarded_before_it_is_taken(tmp_path: Path) -> None:
+    with Lan(tmp_path, 1) as lan:
+        lan.start(floating(lan.floating), lan.vip())
+        lan.wait_for_holder()
+        lan.ip(0, f"address add {lan.floating}/25 dev {DEVICE}")
+        lan.wait_for_problem(0, f"no node takes {lan.floating}", "another program has given it to")
+        with lan.serving([0], 22):
+            lan.run(0, "nft add table inet other")  # any change of the packet filter makes the daemon look at its rules
+            lan.until(lambda: lan.greeting("near", lan.floating, 22), "the other program's address is not guarded")
+            time.sleep(3)  # the daemon's own change causes one more look, which must not be what brings the guard back
+            lan.ip(0, f"address delete {lan.floating}/25 dev {DEVICE}")
+            lan.until(lambda: lan.answerers() == {0}, "the node has taken the address")
+            assert not lan.greeting("near", lan.floating, 22, seconds=0.5)
+        lan.wait_for_holder()
+
+
 def test_a_host_is_changed_only_with_the_key_and_doctor_undoes_it(tmp_path: Path) -> None:
     with Lan(tmp_path, 2) as lan:
         add_twin(lan, 0)
