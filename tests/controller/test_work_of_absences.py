@@ -169,7 +169,7 @@ def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
         assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 8 * 24
 
 
-@pytest.mark.parametrize("shape", [own_backends, same_file])
+@pytest.mark.parametrize("shape", [own_backends, same_file, udp_and_hashed])
 @pytest.mark.parametrize("have_leases_ended", [False, True])
 def test_a_change_visits_no_claim_of_hosts_that_are_only_suspected(shape, have_leases_ended):
     among_live = cost_of_a_change(192, shape, dead=0, are_probed=False)
