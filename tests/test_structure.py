@@ -11,18 +11,28 @@ import pytest
 from tests.conftest import ROOT
 
 PACKAGE = ROOT / "pyminuteman"
-IMPURE = {"asyncio", "cffi", "select", "subprocess", "threading", "time", "trio"}
+IMPURE = (
+    "asyncio", "select", "selectors", "socket", "ssl", "subprocess", "threading", "time", "trio",
+    "cffi", "ctypes", "pyminuteman._system.libc",
+    "pyminuteman.health._native", "pyminuteman.health.connections", "pyminuteman.ipvs._native", "pyminuteman.ipvs.netlink",
+    "pyminuteman.membership._native", "pyminuteman.membership.pulse", "pyminuteman.membership.security.native_lane",
+)  # fmt: skip
+CONVERSIONS = {f"socket.{name}" for name in ("AF_INET", "AF_INET6", "getservbyname", "inet_aton", "inet_ntop", "inet_pton")}
+"""These only convert addresses and the names of ports."""
+EXCEPTIONS = {PACKAGE / "membership/security/keyring.py": {"pyminuteman.membership.security.native_lane.NativeLane"}}
+"""The driver has a keyring share its keys with the heartbeat thread."""
 _BLANK = {tokenize.COMMENT, tokenize.NL}
 
 
-def _imports(path: Path) -> set[str]:
+def _impure_imports(source: str) -> set[str]:
     found: set[str] = set()
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
-            found.update(alias.name.split(".")[0] for alias in node.names)
+            found.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module:
-            found.add(node.module.split(".")[0])
-    return found
+            found.update(f"{node.module}.{alias.name}" for alias in node.names)
+    banned = tuple(f"{module}." for module in IMPURE)
+    return {name for name in found - CONVERSIONS if f"{name}.".startswith(banned)}
 
 
 def _docstring(path: Path) -> str:
@@ -36,8 +46,22 @@ PURE = [path for path in sorted(PACKAGE.rglob("*.py")) if "Pure" in _docstring(p
 
 @pytest.mark.parametrize("path", PURE, ids=lambda path: str(path.relative_to(PACKAGE)))
 def test_a_module_that_calls_itself_pure_touches_no_clock_thread_or_c(path: Path) -> None:
-    assert not _imports(path) & IMPURE
+    assert _impure_imports(path.read_text()) == EXCEPTIONS.get(path, set())
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "import socket",
+        "from socket import AF_INET, create_connection",
+        "import trio.lowlevel",
+        "from pyminuteman.ipvs import _native",
+        "from pyminuteman.health._native import lib",
+    ],
+)
+def test_the_rule_finds_sockets_and_c(line: str) -> None:
+    assert len(_impure_imports(line)) == 1
 
 
 def test_most_decisions_are_pure() -> None:
-    assert len(PURE) > 100, "the word that the rule above and the coverage of `make test` go by"
+    assert len(PURE) > 100, "the word that the rule above and `make coverage` go by"

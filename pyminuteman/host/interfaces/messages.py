@@ -5,7 +5,7 @@ The numbers and layouts are those of include/uapi/linux/{netlink,rtnetlink,if_ad
 
 from __future__ import annotations
 
-import socket
+from socket import AF_INET, AF_INET6
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -72,7 +72,7 @@ def bits_of(address: str) -> int:
 def decode_address(payload: bytes) -> Address | None:
     """Decode a message about an address; None if it is neither IPv4 nor IPv6."""
     family, prefix, _, scope, index = ADDRESS.unpack_from(payload)
-    if family not in {socket.AF_INET, socket.AF_INET6}:
+    if family not in {AF_INET, AF_INET6}:
         return None
     values = attributes(payload, ADDRESS.size)
     packed = values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]  # on a point-to-point link, IFA_ADDRESS is the peer's
@@ -83,7 +83,7 @@ def address_request(entry: Address, *, add: bool) -> Request:
     """Add an address or renew its lifetimes, or delete it."""
     family, packed = parse_address(entry.address)
     # Several hosts may have our addresses. The kernel's detection of that would take a second, and then disable them for good.
-    flags = _NO_DUPLICATE_DETECTION if family == socket.AF_INET6 else 0
+    flags = _NO_DUPLICATE_DETECTION if family == AF_INET6 else 0
     body = ADDRESS.pack(family, entry.prefix, flags, entry.scope, entry.device)
     # With IFA_ADDRESS, a deletion also compares the prefix, so it spares the same address of another program
     # (inet_rtm_deladdr).
@@ -134,7 +134,7 @@ def kernel_route_removal(route: Route) -> Request:
 
 def _route_body(route: Route, protocol: int) -> bytes:
     family, packed = parse_address(route.address)
-    scope = SCOPE_HOST if family == socket.AF_INET else 0
+    scope = SCOPE_HOST if family == AF_INET else 0
     kind = _LOCAL if route.table == LOCAL_TABLE else _UNICAST
     head = _ROUTE.pack(family, 8 * len(packed), 0, 0, route.table, protocol, scope, kind, 0)
     return head + attribute(_RTA_DST, packed) + attribute(_RTA_OIF, _NUMBER.pack(route.device))
