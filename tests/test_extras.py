@@ -51,7 +51,7 @@ def test_the_extras_are_those_of_the_project() -> None:
         return found
 
     assert {extra: set(names) for extra, names in EXTRAS.items()} == {
-        extra: modules(extra) for extra in declared.keys() - {"dev", "bench", "mutants"}
+        extra: modules(extra) for extra in declared.keys() - {"test", "lint", "dev", "bench", "mutants"}
     }
 
 
@@ -68,6 +68,7 @@ def test_other_import_errors_pass_unchanged() -> None:
         import_module("nowhere")
 
 
+@pytest.mark.heavy
 @pytest.mark.slow
 @pytest.mark.parametrize("hidden", EXTRAS["daemon"])
 def test_all_that_needs_a_hidden_module_names_an_extra_that_has_it(hidden: str, tmp_path: Path) -> None:

@@ -1,7 +1,7 @@
-"""Which tests `make quick` and `make test` leave out, and which also run with iptables. `make test-all` runs them all.
+"""Gives tests the marks by which the make targets choose them. `make test-all` runs them all.
 
-A test is marked ``long`` by what it needs, and never because it is slow or has failed. Paths are prefixes of test ids, without
-``tests/``. A single test of a file can also carry the mark itself.
+A test is ``long`` by what it needs, and ``heavy`` by its processor time, but never because it has failed. Paths are prefixes of
+test ids, without ``tests/``. A single test of a file can also carry either mark itself.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ SLOW = (
     "ipvs/test_drain_of_ended_connections", "kv/test_persistence", "kv/test_trio_driver", "membership/test_trio_driver",
     "simulation", "sources/test_mesos_cluster", "_system/test_output",
 )  # fmt: skip
-"""Tests of `make test` that start programs, or simulate whole clusters."""
+"""Tests that start programs, or simulate whole clusters."""
 QUICK_LOOPS = (
     "controller/test_change_events.", "controller/test_claim_reader.", "controller/test_event_log.",
     "controller/test_host_follower.", "controller/test_publisher.", "controller/test_sources.",
@@ -22,6 +22,9 @@ QUICK_LOOPS = (
     "sources/test_mesos_servers.", "sources/test_push", "vips/test_dns_",
 )  # fmt: skip
 """Files whose tests with the mark ``trio`` hardly wait, and so count as quick."""
+
+HEAVY = ("api/test_openapi.", "docs/test_site.")
+"""Files that also need Python packages which `make test` does not install."""
 
 COMPACT_KERNEL_SET = ("contracts/", "kernel/test_ipvsadm_parity.", "kernel/test_traffic.", "kernel/test_daemon_cluster.")
 """The tests on a real kernel that `make test` runs. All others with the mark ``kernel`` are long."""
@@ -41,6 +44,12 @@ LONG = {
 }  # fmt: skip
 BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")
 """Long tests that compute and hardly wait, unless they need a kernel."""
+DETERMINISTIC = (
+    "api/test_prometheus", "examples/test_library.", "host/test_iptables_advice.", "kernel/test_refusals.",
+    "kernel/test_sysctls_shipped.", "kernel/test_valgrind.", "soak/", "testing/test_containment.", "testing/test_missing.",
+    "testing/test_pytest_twice.", "testing/test_qemu_kernel.",
+)  # fmt: skip
+"""Other long tests whose result does not depend on the machine's speed."""
 REAL_SERVERS = frozenset({"shared_etcd", "own_etcd", "running_dockerd", "real_consul"})
 """Fixtures that start a server."""
 REAL_SIDES = {
@@ -81,6 +90,44 @@ def is_slow(item: pytest.Item) -> bool:
 
 def is_batch(item: pytest.Item) -> bool:
     return is_long(item) and name_of(item).startswith(BATCH) and not item.get_closest_marker("kernel")
+
+
+def is_heavy(item: pytest.Item) -> bool:
+    return name_of(item).startswith(HEAVY) or item.get_closest_marker("heavy") is not None
+
+
+def is_simulation(item: pytest.Item) -> bool:
+    return name_of(item).startswith("simulation/") and (is_long(item) or is_heavy(item))
+
+
+def is_real_time(item: pytest.Item) -> bool:
+    """Whether it waits for real daemons, servers or packets, which a busy machine can starve."""
+    if not is_long(item) or is_batch(item):
+        return False
+    if getattr(item.obj, "is_hypothesis_test", False):
+        return False
+    return not name_of(item).startswith(DETERMINISTIC)
+
+
+def is_variant(item: pytest.Item) -> bool:
+    """Whether it repeats a test of nftables with iptables."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    return parameters.get("packet_filter", parameters.get("kind")) in ("iptables-nft", "iptables-legacy")
+
+
+MARKS = {
+    "long": is_long,
+    "slow": is_slow,
+    "heavy": is_heavy,
+    "batch": is_batch,
+    "simulation": is_simulation,
+    "real_time": is_real_time,
+    "variant": is_variant,
+}
+
+
+def has_no_light_test(path: str) -> bool:
+    return any(path.startswith(paths) for paths in (HEAVY, *LONG.values()))
 
 
 def runs_with_its_packet_filter(item: pytest.Item) -> bool:

@@ -1,7 +1,7 @@
-"""Runs pytest with the given arguments, and then each test that failed once more, alone. Prints both outcomes of each.
+"""Runs pytest with the given arguments, and then each real-time test that failed once more, alone. Prints both outcomes.
 
 A test that passes alone was probably starved by its neighbours, and does not fail the run. It still deserves a look: the
-product may be at fault.
+product may be at fault. A test without the mark ``real_time`` that fails once has failed.
 """
 
 from __future__ import annotations
@@ -20,22 +20,23 @@ class Failures:
 
     def __init__(self) -> None:
         self.tests: dict[str, None] = {}
-        self.is_collected = True
+        self.may_be_bad_luck = True
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.failed:
             self.tests[report.nodeid] = None
+            self.may_be_bad_luck &= "real_time" in report.keywords
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
-            self.is_collected = False
+            self.may_be_bad_luck = False
 
 
 def main(arguments: list[str]) -> int:
     """Return the exit code."""
     failures = Failures()
     code = pytest.main(arguments, plugins=[failures])
-    if code != pytest.ExitCode.TESTS_FAILED or not failures.is_collected:
+    if code != pytest.ExitCode.TESTS_FAILED or not failures.may_be_bad_luck:
         return int(code)
     if not 0 < len(failures.tests) <= REPEATS_MAX:
         return int(code)

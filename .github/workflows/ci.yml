@@ -1,5 +1,5 @@
 # This workflow has never been run on GitHub. It has only been checked with actionlint.
-# It calls the same make targets as .ci/run. Each job begins on a clean checkout, and installs what it needs.
+# It calls the same make targets as .ci/run, and test-variants. Each job begins on a clean checkout, and installs what it needs.
 name: CI
 
 on:
@@ -23,7 +23,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [demo, docs, lint, test, coverage, test-long, test-qemu, lowest]
+        target: [lint, demo, docs, test, test-heavy, coverage, test-simulations, test-long, test-variants]
     # The tests are known to work on Debian, which has User-Mode Linux. They create namespaces and mounts, so they need privileges.
     # User-Mode Linux keeps its memory in /dev/shm, and must be able to execute it.
     container:

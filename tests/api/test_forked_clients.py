@@ -39,6 +39,7 @@ assert next(events)["kind"] == "drained"
 """
 
 
+@pytest.mark.heavy
 @pytest.mark.slow
 def test_a_child_neither_uses_nor_closes_the_connections_of_its_parent(tmp_path: Path) -> None:
     running = Running(tmp_path / "api.sock")

@@ -77,6 +77,7 @@ def test_an_older_node_that_gives_only_the_kind_of_a_check_causes_no_conflict() 
     assert (join([newer, older])[1], older.shown_check) == ((), "http")
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_node_that_starts_while_a_vips_host_is_away_gets_its_last_check_results() -> None:
     async with open_cluster() as cluster:
@@ -103,6 +104,7 @@ def test_every_setting_is_shown_and_no_secret() -> None:
         assert "hush" not in str(Claim(vip(WEB, check=check)).shown_check)
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_host_that_shuts_down_leaves_its_vips_and_the_status_names_what_is_not_checked() -> None:
     async with open_cluster() as cluster:
@@ -130,6 +132,7 @@ async def test_a_host_that_shuts_down_leaves_its_vips_and_the_status_names_what_
             await trio.sleep(90)
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_settings_that_must_be_equal_are_compared() -> None:
     def config(**names):

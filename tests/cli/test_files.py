@@ -68,6 +68,7 @@ def test_toml_lines(place: tuple[str | int, ...], line: int | None) -> None:
     assert closest_line(toml_lines(TOML), place) == line
 
 
+@pytest.mark.heavy
 @given(table=tables())
 def test_lines_of_what_we_write(table: dict[Service, tuple[Destination, ...]]) -> None:
     plain = list(to_plain(table.items()))

@@ -32,6 +32,7 @@ BEING = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("words", "code", "loaded", "spared"),
     [

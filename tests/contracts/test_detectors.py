@@ -236,6 +236,7 @@ _BEGIN: Moment = (0.0, [("watch", number) for number in range(1, 6)])
 _QUIET: list[Moment] = [(0.01, [])] * 60
 
 
+@pytest.mark.heavy
 @settings(max_examples=300)
 @given(st.lists(_moment, max_size=60))
 @example(_QUIET)

@@ -54,6 +54,7 @@ async def restarted(cluster: Cluster, node: Node) -> Node:
     return node
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("restarts", [0, 2])
 @on_virtual_clock
 async def test_the_survivor_of_two_forgets_the_other_until_that_returns(tmp_path: Path, restarts: int) -> None:
@@ -90,6 +91,7 @@ async def test_a_member_that_was_saved_without_a_name_is_forgotten_by_its_id(tmp
         assert not two.runner.state.services
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_power_cut_seconds_after_a_join_loses_no_member(tmp_path: Path) -> None:
     async with hosts(3, tmp_path / "before") as (cluster, nodes):
@@ -101,6 +103,7 @@ async def test_a_power_cut_seconds_after_a_join_loses_no_member(tmp_path: Path) 
         assert await listed(await restarted(cluster, two)) == ["n1 down", "n3 alive"]
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_reinstalled_host_takes_its_place_and_its_drain_and_no_vip_is_lost(tmp_path: Path) -> None:
     async with hosts(2, tmp_path) as (cluster, (old, two)):
@@ -119,6 +122,7 @@ async def test_a_reinstalled_host_takes_its_place_and_its_drain_and_no_vip_is_lo
         assert await listed(two) == ["n1 alive"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("end", ["left", "forgotten", "dead"])
 @on_virtual_clock
 async def test_only_a_node_that_may_return_keeps_its_shared_values(tmp_path: Path, end: str) -> None:
@@ -135,6 +139,7 @@ async def test_only_a_node_that_may_return_keeps_its_shared_values(tmp_path: Pat
         assert {key.name for key in one.runner.store.shared()} == others | kept[end]
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_node_that_missed_a_goodbye_does_not_call_that_member_down(tmp_path: Path) -> None:
     async with hosts(3, tmp_path) as (cluster, (_, two, three)):

@@ -136,6 +136,7 @@ def test_each_copy_of_a_claim_loses_its_refused_backend():
         assert [claim.vip.backends for claim in judgement.accepted] == [(allowed,)] * 3
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_change_that_every_node_reports_takes_a_few_refreshes(monkeypatch):
     async with open_cluster() as cluster:
@@ -170,6 +171,7 @@ def publishers(nodes, prefix="vip/"):
     return [node for node in nodes if any(key.startswith(prefix) for key in node.runner.store.own())]
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_three_nodes_publish_a_registry_that_all_read():
     async with open_cluster() as cluster:
@@ -186,6 +188,7 @@ async def test_three_nodes_publish_a_registry_that_all_read():
         assert watcher.kernel.weights(API) == {24: 1}
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("fault", ["die", "stop reading", "withdraw"])
 @on_virtual_clock
 async def test_others_take_over_when_the_publishers_of_a_registry(fault):
@@ -208,6 +211,7 @@ async def test_others_take_over_when_the_publishers_of_a_registry(fault):
         assert watcher.kernel.weights() == {21: 1, 22: 1, 23: 1}
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("what", ["a file", "a check", "nothing"])
 @on_virtual_clock
 async def test_no_node_stands_by_where_its_next_change_could_be_its_own(what):
@@ -226,6 +230,7 @@ def test_failures_are_shared_first_and_passing_default_checks_are_not_missed():
     assert verdicts.fitting(results, 1) == ({f"{shared_results.BAD}c": b"refused"}, 1)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("limits", [StoreLimits(own_keys_max=20), StoreLimits(entries_max=22)], ids=["own", "all"])
 @on_virtual_clock
 async def test_results_of_checks_make_room_for_a_new_vip(limits):

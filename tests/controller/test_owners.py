@@ -70,6 +70,7 @@ async def test_a_drain_follows_addresses_that_come_and_go() -> None:
             await all_have([one, two], weights)
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_drain_outlasts_a_reboot_also_on_a_new_node() -> None:
     async with two_hosts() as (cluster, one, two):
@@ -83,6 +84,7 @@ async def test_a_drain_outlasts_a_reboot_also_on_a_new_node() -> None:
         await all_have([one, three], DRAINED)
 
 
+@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_failure_of_the_clusters_network_takes_nothing_out() -> None:
     async with two_hosts() as (cluster, one, two):

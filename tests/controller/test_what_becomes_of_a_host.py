@@ -138,6 +138,7 @@ def test_every_row_of_the_table_is_walked() -> None:
     assert re.findall(r"^\| \*\*(.+?)\*\*", page, re.MULTILINE) == [row.__name__.replace("_", " ") for row in ROWS]
 
 
+@pytest.mark.heavy
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("row", [*ROWS, replaced])

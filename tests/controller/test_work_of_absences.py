@@ -137,6 +137,7 @@ def loss_of_an_eighth(size: int, shape) -> list[int]:
     return pieces + cluster.pieces(1)
 
 
+@pytest.mark.heavy
 @SHAPES
 def test_the_work_of_many_deaths_grows_no_faster_than_the_cluster_and_comes_in_pieces(shape):
     small, large = loss_of_an_eighth(48, shape), loss_of_an_eighth(192, shape)
@@ -161,6 +162,7 @@ def cost_of_a_change(size: int, shape, *, dead: int, have_leases_ended: bool = F
     return cost
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("shape", [own_backends, same_file, udp_and_hashed])
 def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
     among_few, among_many = cost_of_a_change(24, shape, dead=0), cost_of_a_change(192, shape, dead=0)
@@ -169,6 +171,7 @@ def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
         assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 8 * 24
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("shape", [own_backends, same_file, udp_and_hashed])
 @pytest.mark.parametrize("have_leases_ended", [False, True])
 def test_a_change_visits_no_claim_of_hosts_that_are_only_suspected(shape, have_leases_ended):
@@ -177,6 +180,7 @@ def test_a_change_visits_no_claim_of_hosts_that_are_only_suspected(shape, have_l
     assert cost - among_live < 40 * 24
 
 
+@pytest.mark.heavy
 def test_a_change_visits_no_other_vip_of_the_dead():
     among_live = cost_of_a_change(48, own_vips, dead=0)
     assert cost_of_a_change(48, own_vips, dead=24, have_leases_ended=True) - among_live < 8 * 24
@@ -205,6 +209,7 @@ def same_long_file(host: int) -> dict[str, bytes]:
     return same_file(host) | own_vips(0)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("shape", [own_backends, same_long_file])
 @pytest.mark.parametrize("have_leases_ended", [False, True])
 def test_a_change_of_a_vip_that_the_dead_list_too_costs_about_the_same(shape, have_leases_ended):
@@ -314,6 +319,7 @@ def hosts_of(cluster: Cluster):
     return hosts.reach, hosts.silent, hosts.away, hosts.returned, set(hosts.graded), hosts.dead, probed, believed
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(30))
 def test_a_decision_on_hosts_that_is_left_out_would_have_changed_nothing(seed):
     rng = seeded("decisions", seed)

@@ -205,6 +205,7 @@ def test_a_destination_reused_during_a_scan_is_scanned_again(slow: Slow) -> None
     assert settled(table, wanted) == 0
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("what", ["too many", "too slow", "refused"])
 def test_an_unreadable_connection_list_drains_until_the_deadline(what: str) -> None:
     now = [0.0]

@@ -24,6 +24,7 @@ WEB, SIX = Service.tcp("11.0.0.1", 80), Service.tcp("fd00::1", 80)
 A, B = Destination("10.0.0.1", 80), Destination("10.0.0.2", 80)
 
 
+@pytest.mark.heavy
 @given(tables())
 def test_a_snapshot_is_the_table_it_was_made_of(table: dict) -> None:
     snapshot = Snapshot.of(table)
@@ -38,6 +39,7 @@ def test_a_snapshot_is_the_table_it_was_made_of(table: dict) -> None:
     assert Snapshot.of(snapshot) is snapshot
 
 
+@pytest.mark.heavy
 @given(tables())
 def test_flat_records_are_the_entries_one_behind_the_other(table: dict) -> None:
     entries = [Snapshot.of(table).entries[service.key.packed] for service in sorted(table)]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import tracemalloc
 
+import pytest
+
 from pyminuteman.ipvs import Rates, ServiceKey
 from pyminuteman.ipvs.traffic_history import SAMPLES, TrafficHistory
 
@@ -26,6 +28,7 @@ def test_services_beyond_the_limit_are_counted() -> None:
     assert (sample.services, list(sample.connections), sample.left_out) == ((WEB,), [1], 1)
 
 
+@pytest.mark.heavy
 def test_a_thousand_services_take_less_than_a_megabyte() -> None:
     keys = [ServiceKey.tcp(f"11.0.{at // 250}.{at % 250}", 80) for at in range(1000)]
     history = TrafficHistory()

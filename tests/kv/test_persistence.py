@@ -201,6 +201,7 @@ with StoreDatabase(path) as database:
 """
 
 
+@pytest.mark.heavy
 @needs(root())  # it takes a mount
 @pytest.mark.parametrize("ending", ["clean", "killed"])
 @pytest.mark.parametrize("how", ["full", "read-only"])
@@ -246,6 +247,7 @@ while True:
 """
 
 
+@pytest.mark.heavy
 def test_a_writer_that_is_killed_leaves_its_last_whole_batch(path: Path) -> None:
     rng, said = random.Random(7), 0  # noqa: S311 - reproducible
     for _ in range(5):
@@ -298,6 +300,7 @@ def calls_to_load(path: Path, nodes: int) -> int:
     return sum(function.callcount for function in profile.getstats())
 
 
+@pytest.mark.heavy
 def test_loading_a_hundred_thousand_entries_takes_a_few_calls_for_each(tmp_path: Path) -> None:
     few, many = calls_to_load(tmp_path / "few.db", 50), calls_to_load(tmp_path / "many.db", 500)
     assert many < 11 * few, "ten times the entries take ten times the work"

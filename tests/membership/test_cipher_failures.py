@@ -47,6 +47,7 @@ def run(program: str) -> subprocess.CompletedProcess[str]:
     return done
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("before", ["", "Key.generate = lambda: KEY"], ids=["all", "the C module alone"])
 def test_a_node_does_not_start_without_its_cipher(before: str) -> None:
     """If Python's ``hmac`` uses the same libcrypto, it fails first, when it makes the id of a new key."""
@@ -76,6 +77,7 @@ trio.run(main)
     assert "openssl.cnf" in done.stdout
 
 
+@pytest.mark.heavy
 def test_a_later_failure_in_the_pulse_is_counted_and_logged_once() -> None:
     done = run("""
 with ExitStack() as stack:

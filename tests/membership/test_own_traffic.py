@@ -102,6 +102,7 @@ def test_packets_go_again_when_the_buffer_has_drained(lan: Setting) -> None:
     assert other.hear_next(Unicast).topic == "jobs"
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("size", "count"), [(1, 8500), (1000, 4500)], ids=["many", "large"])
 def test_unread_packets_leave_room_for_what_the_loop_must_answer(
     monkeypatch: pytest.MonkeyPatch, size: int, count: int

@@ -105,6 +105,7 @@ def test_inherited_real_time_priority_is_limited_too(stack: ExitStack) -> None:
     assert os.sched_getparam(thread).sched_priority == 2
 
 
+@pytest.mark.heavy
 @pytest.mark.slow
 @needs(root())  # else there is nothing to give up
 @pytest.mark.usefixtures("stack")

@@ -56,6 +56,7 @@ with open_node(kernel=FakeKernel()) as node, open_membership(name="a", bind="127
 """
 
 
+@pytest.mark.heavy
 @pytest.mark.slow
 def test_a_forked_child_gets_errors_and_can_open_its_own_membership():
     done = subprocess.run(

@@ -6,6 +6,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from pyminuteman.testing.simulation.runner import run_seed
 from pyminuteman.testing.simulation.scenarios import FAMILIES, draw
 
@@ -17,6 +19,7 @@ for seed in {SEEDS}:
 """
 
 
+@pytest.mark.heavy
 def test_the_same_seed_gives_the_same_trace_in_processes_with_different_hash_seeds() -> None:
     traces = []
     for hash_seed in ("1", "2"):

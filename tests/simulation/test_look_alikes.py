@@ -44,6 +44,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "seed", [*range(36), *ONCE_FALSE_ALARMS, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(36, 120))]
 )

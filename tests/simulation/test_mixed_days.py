@@ -17,6 +17,7 @@ FAULTS = {
 DAYS = pytest.mark.parametrize("day", FAULTS, ids=lambda day: day.__name__)
 
 
+@pytest.mark.heavy
 @DAYS
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))])
 def test_the_day_does_no_more_harm_than_its_fault(day, seed: int) -> None:

@@ -65,6 +65,7 @@ OUT_OF_ORDER = (175, 263, 326, 343)
 """In these, a host hears from two nodes in the order that could admit the old primary for a moment."""
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in (*range(6, 76), *OUT_OF_ORDER))]
 )
@@ -72,6 +73,7 @@ def test_a_host_that_stayed_keeps_to_the_primary(seed: int) -> None:
     holds(run_seed(seed))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", OF_MACHINES)
 def test_a_server_that_failed_while_its_host_was_away_returns_after_its_rise_and_not_before(kind: str) -> None:
     holds(run(replace(OLD_PRIMARY, kind=kind)))
@@ -97,6 +99,7 @@ def test_a_rise_of_minutes_holds_an_old_primary_back_but_a_restart_of_its_daemon
         keeps(database, ["old"], 170)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("restarted", ["app", "new"])
 def test_a_restart_of_another_daemon_does_not_admit_the_old_primary(restarted: str) -> None:
     database = serving(OLD_PRIMARY)
@@ -113,11 +116,13 @@ def test_a_restart_of_another_daemon_does_not_admit_the_old_primary(restarted: s
     keeps(database, ["new"], 5)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("policy", [QUICK, TEN_SECONDS], ids=["quick", "slow"])
 def test_a_cluster_serves_again_after_a_power_cut_of_all_hosts(policy: CheckPolicy) -> None:
     holds(run(replace(OLD_PRIMARY, away=OLD_PRIMARY.nodes, kind="no power", fails_over=False, policy=policy)))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("kind", "seconds"), [("cable", 16), ("no power", 4), ("stop", 3), ("crash", 3)])
 def test_a_server_whose_check_only_its_own_host_can_reach_returns(kind: str, seconds: float) -> None:
     database = serving(replace(OLD_PRIMARY, kind=kind, policy=QUICK, is_check_hidden=True))
@@ -129,6 +134,7 @@ def test_a_server_whose_check_only_its_own_host_can_reach_returns(kind: str, sec
     keeps(database, ["old"], 30)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", OF_DAEMONS)
 def test_a_restart_of_the_only_daemon_that_reaches_the_check_costs_no_long_rise(kind: str) -> None:
     database = serving(replace(OLD_PRIMARY, kind=kind, seconds=10, policy=replace(TEN_SECONDS, rise=60), is_check_hidden=True))
@@ -139,6 +145,7 @@ def test_a_restart_of_the_only_daemon_that_reaches_the_check_costs_no_long_rise(
     assert not database.checker.findings
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", ["cable", "only the gateway"])
 def test_what_a_host_found_alone_cuts_nothing_elsewhere_but_a_real_failover_is_followed(kind: str) -> None:
     holds(run(replace(ONLY_CHECKER, kind=kind)))
@@ -146,6 +153,7 @@ def test_what_a_host_found_alone_cuts_nothing_elsewhere_but_a_real_failover_is_f
         holds(run(replace(ONLY_CHECKER, kind=kind, fails_over=True, falls_silent=falls_silent)))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seconds", [14, 30], ids=["the new primary still rises", "it has risen"])
 def test_a_node_that_is_alone_because_the_only_other_one_is_away_tells_it_of_a_failover_at_once(seconds: float) -> None:
     slow = replace(TEN_SECONDS, rise=40)
@@ -158,6 +166,7 @@ def test_a_node_that_is_alone_because_the_only_other_one_is_away_tells_it_of_a_f
     assert "old" not in used_by(database, "app")
 
 
+@pytest.mark.heavy
 def test_a_host_with_the_file_that_lost_its_own_cable_uses_the_primary_again_without_a_rise() -> None:
     database = serving(replace(OLD_PRIMARY, files=OLD_PRIMARY.nodes, away=("app",)))
     database.leave()
@@ -167,6 +176,7 @@ def test_a_host_with_the_file_that_lost_its_own_cable_uses_the_primary_again_wit
     assert not database.checker.findings
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", OF_MACHINES)
 def test_a_pair_of_hosts_fails_over_and_stays_so(kind: str) -> None:
     pair = replace(OLD_PRIMARY, nodes=("old", "new"), kind=kind)
@@ -179,6 +189,7 @@ def test_a_pair_of_hosts_fails_over_and_stays_so(kind: str) -> None:
     assert used_by(database, "new") == ["new"]
 
 
+@pytest.mark.heavy
 def test_the_checker_finds_planted_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(vip_verdicts, "has_cause", lambda *_, **__: False)
     monkeypatch.setattr(hearing.Hearing, "_holds_in_company", lambda *_: True)
