@@ -10,12 +10,11 @@ from pyminuteman.ipvs import records
 from pyminuteman.ipvs.control import KernelInformation, SyncDaemon, SyncRole, Timeouts
 from pyminuteman.ipvs.errors import KernelError, kernel_error
 from pyminuteman.ipvs.plan import AddService, Plan
+from pyminuteman.ipvs.schedulers import scheduler_meant
 from pyminuteman.ipvs.service import Service, ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot
 from pyminuteman.ipvs.statistics import ServiceStatistics
 
-_MAINLINE: Final = ("rr", "wrr", "lc", "wlc", "fo", "ovf", "lblc", "lblcr", "dh", "sh", "mh", "sed", "nq", "twos")
-"""The schedulers of mainline Linux (net/netfilter/ipvs)."""
 _NAMES: Final = slice(records.SERVICE_KEY_SIZE, records.SERVICE_KEY_SIZE + 32)
 """The scheduler and the persistence engine in a service's record."""
 
@@ -93,7 +92,7 @@ def missing_schedulers(backend: TableBackend, services: Iterable[bytes], *, only
     """
     for names, record in {record[_NAMES]: record for record in services}.items():
         operation = AddService(service := Service.from_packed(record))
-        if only_misspelled and not _looks_misspelled(service.scheduler):
+        if only_misspelled and not scheduler_meant(service.scheduler):
             continue
         key = ServiceKey.tcp("2001:db8::ffff", 1)  # for documentation (RFC 3849), so never a real service
         probe = Service.from_packed((key.packed + names).ljust(records.SERVICE_SIZE, b"\0"))
@@ -101,11 +100,3 @@ def missing_schedulers(backend: TableBackend, services: Iterable[bytes], *, only
         if errno == ENOENT:
             missing = [name for name in (service.scheduler, service.persistence_engine) if name]
             yield kernel_error(errno, operation.command, str(operation), text, names=missing)
-
-
-def _looks_misspelled(scheduler: str) -> bool:
-    if scheduler in _MAINLINE:
-        return False
-    from difflib import get_close_matches  # noqa: PLC0415 - slow to import, and few plans need it
-
-    return bool(get_close_matches(scheduler.lower(), _MAINLINE, 1, 0.75))  # the same likeness as for names in files

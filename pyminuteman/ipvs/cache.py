@@ -25,10 +25,10 @@ from pyminuteman.ipvs.step import Step
 class TableCache:
     """The kernel's table and the desired one, from call to call. The caller holds the table's lock."""
 
-    def __init__(self, backend: TableBackend, scope: Scope) -> None:
+    def __init__(self, backend: TableBackend, scope: Scope, *, drains: bool = False) -> None:
         self._backend: Final = backend
         self._scope: Final = scope
-        self._packer: Final = Packer(scope, getattr(backend, "pack", pack_table))
+        self._packer: Final = Packer(scope, getattr(backend, "pack", pack_table), drains=drains)
         self._desired = Packed()
         self._current: Snapshot | None = None
         self._pending: Snapshot | None = None

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from pyminuteman._util.arguments import check_kind
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.plan import check_keys, check_scope
+from pyminuteman.ipvs.read_back import SnapshotWithDrains, follow_notes
 from pyminuteman.ipvs.scope import Scope
 from pyminuteman.ipvs.service import Service
 from pyminuteman.ipvs.snapshot import Desired, Snapshot
@@ -34,10 +35,17 @@ class Packed(NamedTuple):
 class Packer:
     """Packs desired states, and checks that they are in scope. It keeps nothing between calls.
 
-    ``pack`` is :func:`~pyminuteman.ipvs.snapshot.pack_table` or a faster equivalent.
+    ``pack`` is :func:`~pyminuteman.ipvs.snapshot.pack_table` or a faster equivalent. ``drains`` is true with a drain policy.
     """
 
-    def __init__(self, scope: Scope, pack: Callable[[Sequence[Service], Sequence[Collection[Destination]]], Snapshot]) -> None:
+    def __init__(
+        self,
+        scope: Scope,
+        pack: Callable[[Sequence[Service], Sequence[Collection[Destination]]], Snapshot],
+        *,
+        drains: bool = False,
+    ) -> None:
+        self._drains: Final = drains
         self._scope: Final = scope
         self._pack: Final = pack
 
@@ -48,6 +56,8 @@ class Packer:
             OutsideScope: A service is not in scope.
             InvalidServiceError, InvalidDestinationError: As :meth:`Snapshot.of`.
         """
+        if self._drains and isinstance(desired, SnapshotWithDrains):
+            desired = desired.as_meant()
         if isinstance(desired, Snapshot):
             check_scope(desired.entries, self._scope)
             return desired
@@ -81,6 +91,7 @@ class Packer:
         return Packed(table, services, rows), changes if all_stay else None
 
     def _pack_in_scope(self, services: list[Service], rows: list[Collection[Destination]]) -> Snapshot:
+        follow_notes(services, rows, drains=self._drains)
         table = self._pack(services, rows)
         check_keys((service.key for service in services), self._scope)
         return table

@@ -8,6 +8,7 @@ from errno import EACCES, ECANCELED, EEXIST, EINVAL, ENODATA, ENOENT, EPERM, ESR
 from typing import TYPE_CHECKING
 
 from pyminuteman.errors import MinutemanError
+from pyminuteman.ipvs.schedulers import scheduler_meant
 
 if TYPE_CHECKING:
     from pyminuteman.ipvs.plan import ApplyReport, Plan
@@ -125,6 +126,8 @@ def kernel_error(errno: int, command: int, operation: str, text: str = "", *, na
     if errno == ENOENT and of_service:
         modules = [f"ip_vs_{name}" if at == 0 else f"ip_vs_pe_{name}" for at, name in enumerate(names)]
         hint = f"the kernel has no {' or no '.join(names)} and could not load it: modprobe {' '.join(modules)}"
+        if names and (meant := scheduler_meant(names[0])):
+            hint = f"the kernel has no {names[0]}; did you mean {meant!r}?"
         return NoSuchScheduler(errno, operation, text, hint)
     if errno == EEXIST and not of_daemon:
         return (DestinationExists if of_destination else ServiceExists)(errno, operation, text)

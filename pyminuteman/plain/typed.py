@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable
-from difflib import get_close_matches
 from typing import Final
 
 from pyminuteman.addresses import IPV6, format_address, parse_address
+from pyminuteman.ipvs.schedulers import scheduler_meant
 
 _SWITCHES: Final = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
 _NUMBER: Final = re.compile(r"(?:\d+(?:\.\d*)?|\.\d+)(?:e[+-]?\d+)?", re.ASCII | re.IGNORECASE)
@@ -25,21 +24,6 @@ _UNITS: Final = {
     **dict.fromkeys(("d", "day", "days"), 86400),
 }
 _DIGITS_MAX: Final = 20  # enough for any setting; parsing thousands is slow
-
-SCHEDULERS: Final = ("rr", "wrr", "lc", "wlc", "fo", "ovf", "lblc", "lblcr", "dh", "sh", "mh", "sed", "nq", "twos")
-"""The schedulers of mainline Linux (net/netfilter/ipvs); a kernel may have others."""
-_SCHEDULER_ALIASES: Final = {
-    "round-robin": "rr",
-    "roundrobin": "rr",
-    "weighted-round-robin": "wrr",
-    "least-connection": "lc",
-    "least-connections": "lc",
-    "leastconn": "wlc",
-    "weighted-least-connection": "wlc",
-    "source": "sh",
-    "source-hash": "sh",
-    "maglev": "mh",
-}
 
 
 def word(text: str) -> str:
@@ -102,10 +86,7 @@ def address(text: str) -> str | None:
     return format_address(packed) if not slash or bits == ("128" if family == IPV6 else "32") else None
 
 
-def scheduler_refusal(name: str, known: Iterable[str] = SCHEDULERS) -> str:
+def scheduler_refusal(name: str) -> str:
     """Return an error message if the name looks misspelled, else "". An unfamiliar name may be a third-party module."""
-    known = tuple(known)
-    if name in known:
-        return ""
-    close = _SCHEDULER_ALIASES.get(name) or next(iter(get_close_matches(name, known, 1, 0.75)), "")
+    close = scheduler_meant(name)
     return f"no kernel has a scheduler {name!r:.40}; did you mean {close!r}?" if close else ""

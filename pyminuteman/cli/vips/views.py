@@ -10,8 +10,8 @@ from pyminuteman.addresses import format_endpoint
 from pyminuteman.cli.kernel_table.desired import to_plain
 from pyminuteman.controller.kernel.held_back import describe_loss
 from pyminuteman.ipvs import Destination, Scope, Service
+from pyminuteman.ipvs.schedulers import SCHEDULERS
 from pyminuteman.ipvs.shrinkage import Shrinkage
-from pyminuteman.plain.typed import SCHEDULERS
 from pyminuteman.sources.base import BackendName, SourceProblem
 from pyminuteman.sources.document import plain_vip
 from pyminuteman.vips.desired import DesiredState

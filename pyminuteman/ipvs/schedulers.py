@@ -1,0 +1,30 @@
+"""The names of the kernel's schedulers. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+SCHEDULERS: Final = ("rr", "wrr", "lc", "wlc", "fo", "ovf", "lblc", "lblcr", "dh", "sh", "mh", "sed", "nq", "twos")
+"""The schedulers of mainline Linux (net/netfilter/ipvs); a kernel may have others."""
+_ALIASES: Final = {
+    "round-robin": "rr",
+    "roundrobin": "rr",
+    "weighted-round-robin": "wrr",
+    "least-connection": "lc",
+    "least-connections": "lc",
+    "leastconn": "wlc",
+    "weighted-least-connection": "wlc",
+    "source": "sh",
+    "source-hash": "sh",
+    "maglev": "mh",
+}
+
+
+def scheduler_meant(name: str) -> str:
+    """The scheduler that a wrong name seems to mean, or "". An unfamiliar name may be a third party's module."""
+    if name in SCHEDULERS:
+        return ""
+    from difflib import get_close_matches  # noqa: PLC0415 - slow to import, and seldom needed
+
+    name = name.lower()
+    return _ALIASES.get(name) or "".join(get_close_matches(name, SCHEDULERS, 1, 0.75))
