@@ -11,7 +11,7 @@ a node that is about to stop ends its streams and waits for that.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -19,6 +19,7 @@ import trio
 
 from pyminuteman.addresses import Endpoint, parse_address
 from pyminuteman.membership.errors import MembershipError
+from pyminuteman.membership.loss_log import LossLog
 from pyminuteman.membership.security.keyring import Ring
 from pyminuteman.membership.security.sealing import CIPHER_ERRORS
 from pyminuteman.membership.stream_session import StreamSession
@@ -84,6 +85,7 @@ class TokenBuckets:
 class _Outbox:
     payloads: deque[bytes] = field(default_factory=deque)
     more: trio.Event = field(default_factory=trio.Event)
+    last_queued_at: float = 0.0
     own: int = 0
     """How many of the payloads, queued or written, are this node's own packets whose arrival is not confirmed."""
 
@@ -91,7 +93,7 @@ class _Outbox:
 class BulkExchange:
     """A node's TCP streams. ``take`` is called with the sender's boot id and each payload received.
 
-    ``fault`` is told when libcrypto fails, which ends only that stream.
+    ``fault`` is told when libcrypto fails, which ends only that stream. ``loss_log`` is told of lost payloads.
     """
 
     def __init__(
@@ -100,7 +102,9 @@ class BulkExchange:
         ring: Ring,
         take: Callable[[bytes, bytes], object],
         fault: Callable[[Exception], object] = lambda _: None,
+        loss_log: LossLog | None = None,
     ) -> None:
+        self._loss_log = loss_log
         self._fault = fault
         self._transport = transport
         self._ring = ring
@@ -157,6 +161,10 @@ class BulkExchange:
         if own:
             self._losses.append((trio.current_time(), to, own))
 
+    def _log_loss(self, report: Callable[..., Awaitable[None]], peer: Endpoint | str, since: float) -> None:
+        if self._loss_log is not None and self._nursery is not None:
+            self._nursery.start_soon(report, self._loss_log, peer, since)
+
     def send(self, to: Endpoint, payload: bytes, *, is_own: bool = False) -> None:
         """Queue a payload. ``is_own`` marks a packet of this node, as opposed to gossip and forwarded packets."""
         outbox = self._outboxes.get(to)
@@ -169,7 +177,9 @@ class BulkExchange:
         if len(outbox.payloads) >= _QUEUE_MAX or self._queued_bytes + len(payload) > _QUEUED_MAX_BYTES:
             self._counts["dropped"] += 1
             self._note_loss(to, is_own)
+            self._log_loss(LossLog.queue_is_full, to, trio.current_time())
             return
+        outbox.last_queued_at = trio.current_time()
         outbox.own += is_own
         outbox.payloads.append(payload)
         outbox.more.set()
@@ -189,7 +199,7 @@ class BulkExchange:
                     continue
                 self._incoming += 1
                 self._handshakes[source] = self._handshakes.get(source, 0) + 1
-                nursery.start_soon(self._serve, stream, source)
+                nursery.start_soon(self._serve, stream, address)
 
     # Outgoing
 
@@ -201,6 +211,7 @@ class BulkExchange:
             outbox.own = 0
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError):
             self._counts["failed"] += 1
+            self._log_loss(LossLog.transfer_failed, to, outbox.last_queued_at)
         except CIPHER_ERRORS as error:
             self._fault(error)
         finally:
@@ -256,8 +267,9 @@ class BulkExchange:
 
     # Incoming
 
-    async def _serve(self, stream: trio.abc.Stream, source: str) -> None:
+    async def _serve(self, stream: trio.abc.Stream, address: str) -> None:
         session = StreamSession(self._ring, server=True)
+        source, began = _source_of(address), trio.current_time()
         try:
             try:
                 with trio.fail_after(_HANDSHAKE_SECONDS):
@@ -278,6 +290,8 @@ class BulkExchange:
                     self._take(session.peer_boot, payload)
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError):
             self._counts["failed" if session.ready else "unauthenticated"] += 1
+            if session.ready:  # if a path drops only large packets, the sender notices nothing
+                self._log_loss(LossLog.transfer_failed, address, began)
         except CIPHER_ERRORS as error:
             self._fault(error)
         finally:

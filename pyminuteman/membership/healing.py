@@ -51,7 +51,7 @@ class Healing:
 
     def due(self, now: float) -> list[Step]:
         members = self._census.members
-        unreachable = members.unreachable
+        unreachable = self._census.missing()
         strangers = [contact for contact in self._views.contacts if not self._census.has_member_at(contact)]
         count = len(unreachable) + len(strangers)
         if not count:

@@ -14,12 +14,16 @@ The rules, in order:
 7. A down or unheard member that becomes reachable without a newer record is up only after a delay for comparing tables. The
    path may be a stale claim of a node that died across a partition.
 8. An unreachable member is forgotten after ``forget_after_seconds``. One that was never reachable is never announced.
+9. Of two ids with the same name and endpoint, only one can be running. So the second is up only when the first is unreachable,
+   and then the first is down at once. Nothing more is announced of it.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from math import inf
 from typing import Final, assert_never
 
@@ -36,12 +40,14 @@ from pyminuteman.membership.effects import (
     PartitionSuspected,
 )
 from pyminuteman.membership.records import Record
-from pyminuteman.membership.steps import DownDue, OrphanDue, ReturnDue, SetTimer, Step
+from pyminuteman.membership.steps import ContactGone, DownDue, OrphanDue, ReturnDue, SetTimer, Step
 from pyminuteman.membership.views import ActiveView
 
 _ROUNDS_OF_HEALING: Final = 4
 """Healing intervals allowed for isolated nodes to reconnect. Each tries one member per interval, and gains its links too."""
 _PARTITION_MIN: Final = 3  # unreachable members
+_TOGETHER_SECONDS: Final = 10.0
+"""Members that are lost further apart than this were not cut off by one partition."""
 _UNEXPLAINED_GRACE_SECONDS: Final = 10.0
 """The longer grace of rule 2. Twice as long as a node's event loop may be blocked before its heartbeats stop."""
 _FORMING_SECONDS: Final = 5.0
@@ -72,9 +78,17 @@ class _State:
 
 
 class Members:
-    """The status of every known member but this node itself; ``active`` is its active view."""
+    """The status of every known member but this node itself; ``active`` is its active view.
 
-    def __init__(self, config: MembershipConfig, active: ActiveView) -> None:
+    ``twins`` gives the other ids with a record's name and endpoint that have been alive. This node may be among them.
+    """
+
+    def __init__(
+        self, config: MembershipConfig, active: ActiveView, twins: Callable[[Record], Sequence[Record]] = lambda _: ()
+    ) -> None:
+        self._twins = twins
+        self._waiting: dict[NodeId, None] = {}
+        self._lost_together: dict[NodeId, float] = {}
         self._config = config
         self._active = active
         self._states: dict[NodeId, _State] = {}
@@ -109,6 +123,20 @@ class Members:
         return list(self._unreachable)
 
     @property
+    def waiting(self) -> list[NodeId]:
+        """Reachable members that are not up because of a twin (rule 9). Mark them reachable again after a loss."""
+        return list(self._waiting)
+
+    def has_live_twin(self, record: Record) -> bool:
+        for twin in self._twins(record):
+            state = self._states.get(twin.id)
+            if state is None:  # this node itself
+                return True
+            if state.reachable and state.status is MemberStatus.ALIVE:
+                return True
+        return False
+
+    @property
     def reachable_count(self) -> int:
         """Excludes this node."""
         return self._reachable
@@ -135,6 +163,8 @@ class Members:
         if state is None:
             state = self._states[record.id] = _State(now)
         self._unreachable.pop(record.id, None)
+        self._lost_together.pop(record.id, None)
+        self._waiting.pop(record.id, None)
         self._mark(state, reachable=True)
         if state.status is MemberStatus.LEFT or (state.announced and state.status is MemberStatus.ALIVE):
             return []
@@ -146,30 +176,56 @@ class Members:
     def _up(self, record: Record, state: _State, now: float) -> list[Step]:
         assert state.reachable, "a member that is up must be reachable"
         assert state.status is not MemberStatus.LEFT, "a member that left returns only with a later epoch"
+        if self.has_live_twin(record):
+            self._waiting[record.id] = None
+            return []
+        steps: list[Step] = []
+        for twin in self._twins(record):
+            steps += self._replace(twin, now)
         state.last_version = None
         if state.status is MemberStatus.SUSPECT:
             self.refuted += 1
         elif state.status is MemberStatus.DOWN:  # which a new member is too
             self._arrivals.append(now)
-        if not self._unreachable:
-            self._partition_reported = 0
+        if self._lost_together and not state.announced:
+            self._lost_together.popitem()  # a new member makes up for a lost one, as in a rolling restart
         state.status, state.since, state.announced = MemberStatus.ALIVE, now, True
-        return [Notify(MemberUp(record))]
+        return [*steps, Notify(MemberUp(record))]
+
+    def _replace(self, twin: Record, now: float) -> list[Step]:
+        state = self._states[twin.id]
+        if state.status in {MemberStatus.DOWN, MemberStatus.LEFT}:
+            return [ContactGone(twin.id)]
+        steps: list[Step] = [ContactGone(twin.id)]
+        if state.status is not MemberStatus.SUSPECT:  # readers expect a suspicion before every death
+            self.suspicions += 1
+            steps.append(Notify(MemberSuspect(twin)))
+        return [*steps, self._mark_down(twin, state, now)]
 
     def mark_unreachable(self, record: Record, now: float, *, accused: bool) -> list[Step]:
         state = self._states.get(record.id)
         if state is None or not state.reachable:
             return []
         self._mark(state, reachable=False)
+        self._waiting.pop(record.id, None)
         state.unreachable_since = now
         if state.status is MemberStatus.LEFT:
             return []
         self._unreachable[record.id] = None
+        if state.status is not MemberStatus.DOWN:
+            self._note_loss(record.id, now)
         if accused:
             self._failure_at = now
         if accused or self._isolated:
             return self._suspect(record, state, now)
         return [SetTimer(OrphanDue(record.id, now), now + self._config.orphan_grace_seconds)]
+
+    def _note_loss(self, node: NodeId, now: float) -> None:
+        for earlier in list(takewhile(lambda lost: self._lost_together[lost] < now - _TOGETHER_SECONDS, self._lost_together)):
+            del self._lost_together[earlier]
+        if not self._lost_together:
+            self._partition_reported = 0
+        self._lost_together[node] = now
 
     def accused(self, record: Record, now: float) -> list[Step]:
         """Apply an accusation made by a reachable member."""
@@ -209,19 +265,24 @@ class Members:
         if state.reachable or not self._may_judge(record, now):  # if reachable, its return is pending (rule 7)
             return [SetTimer(timer, now + self._config.down_after_seconds)]
         assert now >= state.since + self._config.down_after_seconds, "marked down before down_after_seconds"
+        return [self._mark_down(record, state, now)]
+
+    def _mark_down(self, record: Record, state: _State, now: float) -> Step:
         state.status, state.since = MemberStatus.DOWN, now
         state.last_version = record.epoch, record.version
         self.downs += 1
-        return [Notify(MemberDown(record))]
+        return Notify(MemberDown(record))
 
     def left(self, record: Record, now: float) -> list[Step]:
         state = self._states.get(record.id)
         if state is None:
             state = self._states[record.id] = _State(now)
         self._unreachable.pop(record.id, None)
+        self._lost_together.pop(record.id, None)
+        self._waiting.pop(record.id, None)
         if state.status is MemberStatus.LEFT:
             return []
-        announced = state.announced
+        announced = state.announced and not self.has_live_twin(record)
         state.status, state.since, state.last_version = MemberStatus.LEFT, now, None  # cancels a pending return
         return [Notify(MemberLeft(record))] if announced else []
 
@@ -287,7 +348,7 @@ class Members:
             Notify(MemberSuspect(record)),
             SetTimer(DownDue(record.id, now), now + self._config.down_after_seconds),
         ]
-        unreachable, reachable = len(self._unreachable), self.reachable_count
+        unreachable, reachable = len(self._lost_together), self.reachable_count
         if (
             unreachable >= max(_PARTITION_MIN, (unreachable + reachable + 1) // 3)
             and unreachable > 2 * self._partition_reported

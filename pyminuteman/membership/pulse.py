@@ -16,7 +16,7 @@ from __future__ import annotations
 import errno
 import logging
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -247,6 +247,8 @@ class Pulse:
         self.detector = _Detector(self._pulse)
         self.gossip = _Gossip(config, self._pulse)
         self._realtime = realtime
+        self.on_full: Callable[[], object] = lambda: None
+        """Called when a packet is dropped because the socket is full."""
         self._counters = transport.counters
         self._event = ffi.new("struct pmm_event *")
         self._payload = ffi.new(f"uint8_t[{SEALED_MAX_BYTES}]")
@@ -320,8 +322,11 @@ class Pulse:
             if len(self._targets) >= _WATCHED_MAX:
                 self._targets.clear()
             target = self._targets[to] = _endpoints([to])
-        if lib.pmm_pulse_send(self._pulse, plain, len(plain), target) == -errno.EOVERFLOW:
+        result = lib.pmm_pulse_send(self._pulse, plain, len(plain), target)
+        if result == -errno.EOVERFLOW:
             raise KeyringError(EXHAUSTED)
+        if result == -errno.ENOBUFS:
+            self.on_full()
 
     def follow(self, node: MembershipNode, now: float) -> None:
         """Pass changes of the node's state to the thread: our identity, the table hash, and each neighbour's helpers."""

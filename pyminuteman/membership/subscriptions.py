@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import replace
+from math import inf
 from typing import Final, Self, TypeVar
 
 import trio
@@ -31,8 +32,10 @@ from pyminuteman.membership.effects import (
 
 NOTIFICATIONS_KEPT: Final = 1024
 """Notifications that wait for a reader before they are coalesced."""
-PACKETS_KEPT: Final = 256
-"""Multicast packets that wait for a reader before the oldest is dropped, by default."""
+PACKETS_KEPT: Final = 4096
+"""Multicast packets that wait for a reader before the oldest is dropped, by default. A burst arrives faster than it is read."""
+BYTES_KEPT: Final = 256 * 1024 * 1024
+"""Their payloads, by default: room for 256 of the largest."""
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -110,21 +113,28 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
 class PacketInbox(Inbox[Delivered]):
     """A queue of the packets of one topic. ``dropped`` counts those lost because they were not read in time."""
 
-    def __init__(self, forget: Callable[[Inbox[Delivered]], object], size: int) -> None:
-        """Keep up to ``size`` (1 or more) packets."""
+    def __init__(self, forget: Callable[[Inbox[Delivered]], object], size: int | None) -> None:
+        """Keep up to ``size`` (1 or more) packets. None stands for the default limits."""
         super().__init__(forget)
-        self._size = size
+        self._size = size or PACKETS_KEPT
+        self._free_bytes = BYTES_KEPT if size is None else inf
         self.dropped = 0
 
     def put(self, packet: Delivered) -> bool:
         """Queue a packet; False if the oldest was dropped to make room. Called by the driver."""
-        full = len(self._items) >= self._size
-        if full:
-            self._items.popleft()
-            self.dropped += 1
+        before = self.dropped
         self._items.append(packet)
+        self._free_bytes -= len(packet.payload)
+        while len(self._items) > self._size or self._free_bytes < 0:
+            self._free_bytes += len(self._items.popleft().payload)
+            self.dropped += 1
         self._readers.unpark()
-        return not full
+        return self.dropped == before
+
+    def receive_nowait(self) -> Delivered:
+        packet = super().receive_nowait()
+        self._free_bytes += len(packet.payload)
+        return packet
 
 
 class NotificationInbox(Inbox[Notification]):

@@ -33,7 +33,9 @@ from pyminuteman.membership.effects import (
     ViewChanged,
 )
 from pyminuteman.membership.errors import KeyringError, LocalProtocolError, NoContactAnswered
+from pyminuteman.membership.failed_joins import FailedJoins
 from pyminuteman.membership.last_writes import LastWrites
+from pyminuteman.membership.loss_log import LossLog
 from pyminuteman.membership.members import Member
 from pyminuteman.membership.messages import Peer
 from pyminuteman.membership.node import MembershipNode
@@ -44,7 +46,7 @@ from pyminuteman.membership.records import Record
 from pyminuteman.membership.remembered import Remembered
 from pyminuteman.membership.security.keyring import Key, Keyring, Ring
 from pyminuteman.membership.state_directory import Identity, SavedMember, StateDirectory
-from pyminuteman.membership.subscriptions import PACKETS_KEPT, Inbox, NotificationInbox, PacketInbox
+from pyminuteman.membership.subscriptions import Inbox, NotificationInbox, PacketInbox
 from pyminuteman.membership.transport import NetworkTransport, Transport
 
 if TYPE_CHECKING:
@@ -60,6 +62,10 @@ _STORE_PAUSE_SECONDS: Final = 1.0
 _LOOK_UP_SECONDS: Final = 30.0
 _ALONE_SECONDS: Final = 10.0
 """Members that are started together have found each other by then."""
+_NOT_REACHED: Final = (
+    "the member at %s keeps trying to join, and probably cannot reach %s, which this member announces. "
+    "Give an address that all members reach with advertise=, or with node.advertise in the daemon's configuration"
+)
 _log = logging.getLogger("pyminuteman.membership")
 
 
@@ -100,6 +106,10 @@ class Membership:
         self._ring = ring
         self._transport = transport
         self._pulse = pulse
+        self._loss_log = LossLog(node.members, config)
+        self._failed_joins = FailedJoins(node.is_alive)
+        if pulse is not None:
+            pulse.on_full = self._loss_log.socket_is_full
         self._loop = NodeLoop(
             node,
             transport=transport,
@@ -107,6 +117,7 @@ class Membership:
             datagram_max_bytes=config.datagram_max_bytes,
             notify=self._notify,
             pulse=pulse,
+            loss_log=self._loss_log,
         )
         self._contacts = Contacts(())
         self._last_writes = LastWrites(self._loop, config, lambda: bool(other_contacts(self)))
@@ -213,13 +224,14 @@ class Membership:
             inbox.end()
         return inbox
 
-    def subscribe(self, topic: str, *, size: int = PACKETS_KEPT) -> PacketInbox:
+    def subscribe(self, topic: str, *, size: int | None = None) -> PacketInbox:
         """Subscribe to a topic: other nodes' multicasts, and unicasts to this node.
 
-        Up to ``size`` packets are queued; beyond that, the oldest are dropped and counted.
+        Up to ``size`` packets are queued, by default 4,096 with at most 256 MiB. Beyond that, the oldest are dropped and
+        counted, and a warning is logged.
         """
         self._home.check(LocalProtocolError)
-        if size < 1:
+        if size is not None and size < 1:
             raise ValueError(f"size: expected 1 or more, not {size}")
         inboxes = self._topics.setdefault(topic, [])
 
@@ -239,15 +251,20 @@ class Membership:
 
         Raises:
             NoContactAnswered: No other member is alive after ``seconds``. The node keeps trying.
+            LocalProtocolError: The membership was closed meanwhile.
         """
         with self.notifications() as notifications, trio.move_on_after(seconds):
             while len(self.reachable) < 2:  # noqa: PLR2004 - it and another
-                await notifications.receive()
+                if await anext(notifications, None) is None:
+                    self._must_be_running()
             return
         raise NoContactAnswered(self._why_alone(seconds))
 
     def _why_alone(self, seconds: float) -> str:
-        advice = "that the ports are open for UDP and TCP in both directions, and that all have the same key and cluster name"
+        advice = (
+            "that the ports are open for UDP and TCP in both directions, and that all have the same key and cluster name. "
+            f"This member announces {self.me.endpoint}. If the others cannot reach that, pass advertise="
+        )
         if contacts := ", ".join(map(str, other_contacts(self))):
             return f"none of the contacts has answered within {seconds:g} s. Check that a member runs at {contacts}, {advice}"
         return (
@@ -408,14 +425,18 @@ class Membership:
         match notification:
             case Delivered():
                 for inbox in self._topics.get(notification.topic, ()):
-                    self._packets_dropped += not inbox.put(notification)
+                    self._deliver(notification, inbox)
                 return
-            case ViewChanged(active) if active:
-                self._last_writes.note_neighbour()
+            case ViewChanged(active):
+                if active:
+                    self._last_writes.note_neighbour()
+                if joiner := self._failed_joins.note_view(active, trio.current_time()):
+                    _log.warning(_NOT_REACHED, joiner.endpoint, self.me.endpoint)
             case EpochTaken():
                 self._epoch_taken.set()
                 self._unsaved.set()
             case MemberUp() | MemberDown() | MemberUnheard() | MemberLeft() | MemberUpdated():
+                self._failed_joins.note_member(notification.record.id)
                 self.remembered.note(notification, trio.current_time())
                 self._members_changed = True
                 self._unsaved.set()
@@ -423,6 +444,12 @@ class Membership:
                 pass
         for listener in self._listeners:
             listener.put(notification)
+
+    def _deliver(self, packet: Delivered, inbox: PacketInbox) -> None:
+        before = inbox.dropped
+        if not inbox.put(packet):
+            self._packets_dropped += inbox.dropped - before
+            self._loss_log.subscription_is_full(packet.topic)
 
     # The state directory
 

@@ -54,6 +54,7 @@ def test_the_examples_of_the_parts_run_as_pasted(tmp_path: pathlib.Path) -> None
         for host in range(2):
             code = readme_example("open_membership").replace("/etc/app/cluster.key", str(hosts.key_file))
             code = code.replace("10.0.0.5", hosts.address(host)).replace("10.0.0.6", hosts.address(1 - host))
+            code = code.replace("/var/lib/app", str(tmp_path / f"state{host}"))
             (member := tmp_path / f"member{host}.py").write_text(code.replace("web1", f"web{host}"))
             hosts.start(host, member, env=os.environ | {"PYTHONUNBUFFERED": "1"})
         hosts.until(lambda: re.search(r"MemberUp.*web1", hosts.log(0)))

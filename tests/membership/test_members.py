@@ -496,3 +496,10 @@ def test_a_second_partition_is_told_after_the_first_has_healed() -> None:
     for number in (1, 2, 3):
         setting.members.mark_reachable(make_record(number), SETTLED + 1)
     assert len(partitions(setting, range(1, 4), SETTLED + 2)) == 1
+
+
+def test_deaths_that_lie_far_apart_are_no_partition_and_hide_none() -> None:
+    setting = Setting(9)
+    for number in (1, 2, 3):
+        assert partitions(setting, range(number, number + 1), SETTLED + 60 * number) == []
+    assert partitions(setting, range(4, 7), SETTLED + 600) == [PartitionSuspected(unreachable=3, reachable=4)]

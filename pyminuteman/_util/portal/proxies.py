@@ -7,6 +7,7 @@ async iterator gives a :class:`Stream`.
 from __future__ import annotations
 
 import inspect
+import queue
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, ValuesView
 from contextlib import contextmanager
@@ -130,12 +131,29 @@ def _copied(value: object) -> object:
     return tuple(value) if isinstance(value, list | Iterator | ValuesView) else value
 
 
+# Callers without trio catch the standard library's errors. These are trio's too, for the programs that catch those.
+
+
+class SubscriptionEnded(EOFError, trio.EndOfChannel, trio.ClosedResourceError):
+    """The subscription was closed, or its node has ended."""
+
+
+class NothingToRead(queue.Empty, trio.WouldBlock):
+    """The subscription has no item yet."""
+
+
 class Stream(Proxy, Generic[T]):
-    """A subscription. Read it with ``for`` or ``async for``; a ``with`` block closes it. It ends with its node.
+    """A subscription. Read it with ``for`` or ``async for``; a ``with`` block closes it.
+
+    A loop over it ends when its node ends, or when any thread closes it.
 
     A read that is cancelled loses nothing: the loop puts each item into ``_unread``, and the caller takes it from there.
     """
 
+    dropped: int
+    """Of a subscription to a topic: the packets that were not read in time."""
+    coalesced: int
+    """Of a membership's notifications: those that were merged into later ones."""
     _unread: deque[T]
     _turn: trio.Lock
 
@@ -146,7 +164,10 @@ class Stream(Proxy, Generic[T]):
     async def _fetch(self) -> None:
         async with self._turn:
             if not self._unread:
-                self._unread.append(await anext(self._target))
+                try:
+                    self._unread.append(await anext(self._target))
+                except trio.ClosedResourceError:
+                    raise StopAsyncIteration from None
 
     def _take(self) -> list[T]:
         self._caller.must_be_home()
@@ -186,12 +207,17 @@ class Stream(Proxy, Generic[T]):
         return await self._wait(StopAsyncIteration)
 
     def receive(self) -> T:
-        """Wait for the next item. Under asyncio, await the result."""
-        return self._block(trio.EndOfChannel) if self._caller.blocks else self._wait(trio.EndOfChannel)  # type: ignore[return-value]
+        """Wait for the next item, or raise ``EOFError`` at the end. Under asyncio, await the result."""
+        return self._block(SubscriptionEnded) if self._caller.blocks else self._wait(SubscriptionEnded)  # type: ignore[return-value]
 
     def receive_nowait(self) -> T:
-        """Return the next item, or raise ``trio.WouldBlock``."""
-        return self._caller.call(lambda: (self._take() or [self._target.receive_nowait()])[0])
+        """Return the next item, or raise ``queue.Empty`` if there is none yet, and ``EOFError`` at the end."""
+        try:
+            return self._caller.call(lambda: (self._take() or [self._target.receive_nowait()])[0])
+        except trio.WouldBlock:
+            raise NothingToRead from None
+        except (trio.EndOfChannel, trio.ClosedResourceError):
+            raise SubscriptionEnded from None
 
     def __len__(self) -> int:
         return self._caller.call(lambda: len(self._unread) + len(self._target))

@@ -62,6 +62,7 @@ def isolation(
         )
     silence = (
         "nothing has arrived from another cluster or with another key, so check addresses, ports and firewalls "
-        f"(UDP and TCP port {me.endpoint.port} must be open here), and this host's clock"
+        f"(UDP and TCP port {me.endpoint.port} must be open here), and this host's clock. "
+        f"This node announces {me.endpoint}; if the others cannot reach that, set node.advertise"
     )
     return "; ".join([*parts, *(clues or [silence])])
