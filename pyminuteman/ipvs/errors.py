@@ -127,7 +127,7 @@ def kernel_error(errno: int, command: int, operation: str, text: str = "", *, na
         modules = [f"ip_vs_{name}" if at == 0 else f"ip_vs_pe_{name}" for at, name in enumerate(names)]
         hint = f"the kernel has no {' or no '.join(names)} and could not load it: modprobe {' '.join(modules)}"
         if names and (meant := scheduler_meant(names[0])):
-            hint = f"the kernel has no {names[0]}; did you mean {meant!r}?"
+            hint = f"did you mean {meant!r}? Otherwise {hint}"
         return NoSuchScheduler(errno, operation, text, hint)
     if errno == EEXIST and not of_daemon:
         return (DestinationExists if of_destination else ServiceExists)(errno, operation, text)

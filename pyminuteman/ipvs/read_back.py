@@ -19,7 +19,7 @@ from typing import Final
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, WEIGHT, WEIGHT_0, destination_rows
 from pyminuteman.ipvs.service import Service, ServiceFlags, ServiceKey
-from pyminuteman.ipvs.snapshot import Snapshot, pack_service
+from pyminuteman.ipvs.snapshot import Snapshot
 from pyminuteman.ipvs.statistics import ServiceStatistics
 
 _WITH_FALLBACK: Final = ("sh", "mh")
@@ -87,9 +87,9 @@ def follow_notes(services: list[Service], rows: list[Collection[Destination]], *
             has_fallback = service.scheduler in _WITH_FALLBACK
             if not (drains or has_fallback):
                 continue
+            rows[at] = list(rows[at])  # an error below must not use up a generator
             rows[at] = [row for row in rows[at] if not (drains and type(row.packed) is _Draining)]
             if has_fallback and any(isinstance(row.packed, _Held) for row in rows[at]):
                 services[at] = replace(service, flags=service.flags | ServiceFlags.SH_FALLBACK)
         except (AttributeError, TypeError):
-            pack_service(service, rows[at])  # raises the error that names the wrong value
-            raise
+            return  # packing comes next, and names the wrong value

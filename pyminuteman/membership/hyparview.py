@@ -77,7 +77,8 @@ class HyParView:
     """A node's active and passive views, and the protocol that maintains them.
 
     ``candidates(n)`` samples reachable non-neighbours when the passive view is empty. ``doubtful(node)`` is true while the
-    failure detector is confirming a neighbour; such neighbours are evicted first.
+    failure detector is confirming a neighbour; such neighbours are evicted first. ``is_replaced(peer)`` is true if
+    another member has its endpoint now.
     """
 
     def __init__(
@@ -88,7 +89,9 @@ class HyParView:
         rng: Random,
         candidates: Callable[[int], Sequence[Peer]],
         doubtful: Callable[[NodeId], bool],
+        is_replaced: Callable[[Peer], bool] = lambda _: False,
     ) -> None:
+        self._is_replaced = is_replaced
         self.me = me
         self._config = config
         self._rng = rng
@@ -308,6 +311,9 @@ class HyParView:
         priority = Priority.HIGH if 2 * healthy < self.active.capacity else Priority.LOW
         steps: list[Step] = []
         for peer in asked:
+            if self._is_replaced(peer):  # its successor would accept, and be turned away
+                self.forget(peer.id)
+                continue
             steps += self._ask(peer.endpoint, peer.id, priority, now)
             priority = Priority.LOW
         self._failed_rounds += 1

@@ -33,7 +33,6 @@ from pyminuteman.membership.effects import (
     ViewChanged,
 )
 from pyminuteman.membership.errors import KeyringError, LocalProtocolError, NoContactAnswered
-from pyminuteman.membership.failed_joins import FailedJoins
 from pyminuteman.membership.last_writes import LastWrites
 from pyminuteman.membership.loss_log import LossLog
 from pyminuteman.membership.members import Member
@@ -62,10 +61,6 @@ _STORE_PAUSE_SECONDS: Final = 1.0
 _LOOK_UP_SECONDS: Final = 30.0
 _ALONE_SECONDS: Final = 10.0
 """Members that are started together have found each other by then."""
-_NOT_REACHED: Final = (
-    "the member at %s keeps trying to join, and probably cannot reach %s, which this member announces. "
-    "Give an address that all members reach with advertise=, or with node.advertise in the daemon's configuration"
-)
 _log = logging.getLogger("pyminuteman.membership")
 
 
@@ -107,7 +102,6 @@ class Membership:
         self._transport = transport
         self._pulse = pulse
         self._loss_log = LossLog(node.members, config)
-        self._failed_joins = FailedJoins(node.is_alive)
         if pulse is not None:
             pulse.on_full = self._loss_log.socket_is_full
         self._loop = NodeLoop(
@@ -427,16 +421,12 @@ class Membership:
                 for inbox in self._topics.get(notification.topic, ()):
                     self._deliver(notification, inbox)
                 return
-            case ViewChanged(active):
-                if active:
-                    self._last_writes.note_neighbour()
-                if joiner := self._failed_joins.note_view(active, trio.current_time()):
-                    _log.warning(_NOT_REACHED, joiner.endpoint, self.me.endpoint)
+            case ViewChanged(active) if active:
+                self._last_writes.note_neighbour()
             case EpochTaken():
                 self._epoch_taken.set()
                 self._unsaved.set()
             case MemberUp() | MemberDown() | MemberUnheard() | MemberLeft() | MemberUpdated():
-                self._failed_joins.note_member(notification.record.id)
                 self.remembered.note(notification, trio.current_time())
                 self._members_changed = True
                 self._unsaved.set()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.ipvs import IPVSTable, NoSuchScheduler, Scope, Service
-from pyminuteman.plain.typed import SCHEDULERS
+from pyminuteman.ipvs.schedulers import SCHEDULERS
 from pyminuteman.testing.fake_kernel import FakeKernel
 
 

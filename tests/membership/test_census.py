@@ -977,3 +977,14 @@ def test_a_peer_with_an_older_record_of_ours_gets_the_present_one_and_no_new_ver
     (send,) = of_type(setting.census.on_digest(replace(digest, versions=older), make_peer(1), SETTLED), Send)
     assert send.messages == (Records((me.encode(),)),)
     assert setting.census.me == me
+
+
+def test_late_news_of_a_replaced_id_is_not_announced() -> None:
+    setting = Setting(1, 2)
+    setting.unlink(2, accuse=True)
+    setting.census.refresh(SETTLED)
+    setting.hear(3, [0], name="n2", endpoint=make_endpoint(2))
+    setting.link(3)
+    assert setting.census.is_alive(node_id(3))
+    assert not told(setting.hear(2, version=5, tags=(("late", "news"),)))
+    assert not told(setting.hear(2, version=6, state=MemberState.LEFT))

@@ -931,3 +931,10 @@ def test_the_last_neighbour_is_probed_five_times_after_it_fell_silent(outcome: s
     else:
         views.on_join(Join(2), peer, bytes(8), START)
         assert views.on_probe_reply(ProbeReply(5), START) == []
+
+
+def test_a_spare_contact_whose_endpoint_another_member_has_is_dropped_unasked() -> None:
+    views = Setting(active=[1], passive=[2]).views
+    views._is_replaced = lambda peer: peer == make_peer(2)
+    assert not sends(views.search_due(START))
+    assert not len(views.passive)

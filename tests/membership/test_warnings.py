@@ -42,7 +42,7 @@ def test_large_packets_that_nobody_reads_take_bounded_memory():
 @on_virtual_clock
 async def test_tcp_that_does_not_get_through_is_logged_once(caplog):
     async with running_hosts(2) as hosts:
-        hosts.network.open_stream = lambda *_: trio.sleep_forever()
+        hosts.network.open_stream = lambda *_: trio.Event().wait()
         for _ in range(2):
             await hosts.members[0].multicast("news", LARGE)
             await trio.sleep(10)
@@ -99,7 +99,12 @@ async def test_a_joiner_without_an_answer_names_its_own_address():
 
 def test_joiners_that_die_at_once_are_forgotten_without_a_word():
     joins = FailedJoins(lambda _: False)
-    assert not any(joins.note_view([make_peer(number % 100)], number) for number in range(400))
+    assert not any(joins.is_in_vain(make_peer(number % 100).id, number) for number in range(400))
+
+
+def test_a_member_may_join_again_and_again():
+    joins = FailedJoins(lambda _: True)
+    assert not any(joins.is_in_vain(make_peer(1).id, now) for now in range(20))
 
 
 @pytest.mark.slow
