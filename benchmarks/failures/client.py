@@ -29,7 +29,8 @@ class Seen:
 
 
 class Client:
-    def __init__(self, target: tuple[str, int], held: int) -> None:
+    def __init__(self, target: tuple[str, int], held: int, first_port: int = _FIRST_PORT) -> None:
+        self._first_port = first_port
         self._target = target
         self._selector = selectors.DefaultSelector()
         self._seen = Seen()
@@ -50,7 +51,7 @@ class Client:
             stopping = stopping or control.poll()
             if not stopping:
                 self._seen.late_seconds = max(self._seen.late_seconds, now - due)
-                self._begin(Request(_FIRST_PORT + tick, now))
+                self._begin(Request(self._first_port + tick, now))
                 self._ping(tick % REQUESTS_PER_SECOND)
             elif not self._open:
                 break
@@ -126,6 +127,6 @@ class Client:
         connection.close()
 
 
-def ask(target: tuple[str, int], held: int, control: Connection) -> None:
+def ask(target: tuple[str, int], held: int, control: Connection, first_port: int = _FIRST_PORT) -> None:
     """The client's process: it sends back what it has seen."""
-    control.send(Client(target, held).run(control))
+    control.send(Client(target, held, first_port).run(control))

@@ -76,3 +76,6 @@ HOLDER = VICTIM
 STANDBYS = (1, 2)
 OBSERVER = 0
 """A host that only asks by ARP who has the addresses."""
+
+BUSY = "busy"
+"""The table of faults on a host that has many other connections."""

@@ -20,10 +20,11 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.balancer import balancer_in_guest  # noqa: E402
 from benchmarks.choices import some_of  # noqa: E402
-from benchmarks.failures import calm_days_report, floating_report, report, slow_start_report  # noqa: E402
+from benchmarks.failures import busy_report, calm_days_report, floating_report, report, slow_start_report  # noqa: E402
 from benchmarks.failures.days import DAYS, Day  # noqa: E402
 from benchmarks.failures.floating_faults import FAULTS, Fault  # noqa: E402
 from benchmarks.failures.layout import (  # noqa: E402
+    BUSY,
     CALM_DAYS,
     FLOATING,
     LANES,
@@ -44,7 +45,8 @@ _SET_UP_SECONDS = 150
 _SLOW_START_SECONDS = SECONDS_BEFORE_JOINING + SECONDS_AFTER_JOINING
 _CALM_DAYS_SECONDS = sum(day.seconds for day in DAYS.values())
 _FLOATING_SECONDS = sum(fault.seconds for fault in FAULTS.values())
-_NAMES = [*SCENARIOS, CALM_DAYS, SLOW_START, FLOATING]
+_NAMES = [*SCENARIOS, CALM_DAYS, SLOW_START, FLOATING, BUSY]
+_BUSY_SECONDS = sum(load.seconds for load in busy_report.LOADS.values())
 
 
 def measure(seconds: float, module: str, *words: str) -> dict[str, Any]:
@@ -83,7 +85,9 @@ def measure_slow_start(*, save: bool) -> bool:
     return True
 
 
-def measure_table(module: str, page: ModuleType, known: Mapping[str, Day | Fault], names: list[str], *, save: bool) -> bool:
+def measure_table(
+    module: str, page: ModuleType, known: Mapping[str, Day | Fault | busy_report.Load], names: list[str], *, save: bool
+) -> bool:
     """Measure these rows of a table that has its own lanes and its own file of results. Returns whether all were measured."""
     rows = {}
     for name in names:
@@ -113,6 +117,8 @@ def measure_own_lanes(name: str, options: argparse.Namespace) -> bool:
         print(f"{_SLOW_START_SECONDS} s", file=sys.stderr)
         return measure_slow_start(save=options.save)
     print(file=sys.stderr)
+    if name == BUSY:
+        return measure_table("busy", busy_report, busy_report.LOADS, list(busy_report.LOADS), save=options.save)
     if name == FLOATING:
         return measure_table("floating", floating_report, FAULTS, options.faults, save=options.save)
     return measure_table("calm_days", calm_days_report, DAYS, options.days, save=options.save)
@@ -125,6 +131,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     listing += (
         f"\n  {FLOATING:18} {_FLOATING_SECONDS:3g} s  the faults below, as outside clients of a floating address see them"
     )
+    listing += f"\n  {BUSY:18} {_BUSY_SECONDS:3g} s  three faults on a host with up to 400,000 other connections"
     listing += "\n\ndays:" + "".join(f"\n  {name:18} {day.seconds:3g} s  {day.title}" for name, day in DAYS.items())
     listing += "\n\nfaults:" + "".join(f"\n  {name:18} {one.seconds:3g} s  {one.title}" for name, one in FAULTS.items())
     parser = argparse.ArgumentParser(

@@ -22,9 +22,9 @@ _SHOWN = 20
 
 
 def _kernel(netns: str | None) -> TableBackend:
-    from pyminuteman.ipvs import NetlinkBackend  # noqa: PLC0415 - see above
+    from pyminuteman.host.tracked_connections import TrackingBackend  # noqa: PLC0415 - see above
 
-    return NetlinkBackend(netns=netns)
+    return TrackingBackend(netns)
 
 
 @dataclass

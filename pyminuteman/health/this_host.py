@@ -1,4 +1,4 @@
-"""Keeps what checks and probes have learnt about the faults of this host. It reads the kernel's tables only after a failure."""
+"""Keeps what checks and probes have learnt about the faults of this host."""
 
 from __future__ import annotations
 

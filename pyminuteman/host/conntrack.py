@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from pyminuteman.host import netlink, nfnetlink
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.nfnetlink import Flow
+from pyminuteman.host.nfnetlink import Flow, RawEndpoint
 
 
 def open_netfilter(netns: str | None) -> socket.socket:
@@ -23,16 +23,25 @@ def load_module(netns: str | None = None) -> None:
 
 
 def delete_flows(
-    family: int, protocol: int, is_stale: Callable[[Flow], bool], *, unanswered: bool, netns: str | None = None
+    family: int,
+    protocol: int,
+    is_stale: Callable[[Flow], bool],
+    targets: Iterable[RawEndpoint],
+    *,
+    unanswered: bool,
+    netns: str | None = None,
 ) -> list[Flow]:
-    """Delete the stale entries of a protocol, and return them. With ``unanswered``, only those that never saw a reply.
+    """Delete the stale entries of these targets, and return them. With ``unanswered``, only those without a reply.
 
     Raises:
         HostSetupError: The kernel refused, or did not answer.
     """
+    wanted, ends_of = set(map(nfnetlink.pack_ends, targets)), nfnetlink.ENDS[family].unpack_from
     try:
         with open_netfilter(netns) as netfilter:
             listed = netlink.answers(netfilter, nfnetlink.list_flows(family, protocol, unanswered=unanswered))
+            # Decoding all that a busy host lists would take seconds.
+            listed = (payload for payload in listed if ends_of(payload)[:2] in wanted and nfnetlink.IN_TIME_WAIT not in payload)
             flows = filter(None, (nfnetlink.flow_of(nfnetlink.attributes_of_message(payload)) for payload in listed))
             stale = [
                 flow for flow in flows if flow.protocol == protocol and not (unanswered and flow.has_reply) and is_stale(flow)

@@ -6,10 +6,12 @@ host's byte order, and values in network order.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from enum import IntEnum
 from struct import Struct
 from typing import Final, NamedTuple
 
-from pyminuteman.addresses import IPV4, IPV6, format_address
+from pyminuteman.addresses import IPV4, IPV6, format_address, parse_address
 from pyminuteman.host.netlink import ACKNOWLEDGE, DUMP, NESTED, attribute, attributes, message
 
 CONNTRACK: Final = 1 << 8
@@ -20,10 +22,20 @@ _SUBHEADER: Final = Struct(">BBH")
 
 _CT_GET, _CT_DELETE, _CT_GET_STATS = 1, 2, 5
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE, _FILTER, _STATUS_MASK = 1, 2, 3, 12, 18, 25, 26
+_PROTOCOL_INFO, _TIMEOUT = 4, 7
 _TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
+_TCP: Final = 6
+_ASSURED: Final = 1 << 2
 _SEEN_REPLY: Final = 1 << 1
-_FILTER_BY_PROTOCOL: Final = Struct("=I").pack(1 << 3)
-"""CTA_FILTER_F_CTA_PROTO_NUM of ``net/netfilter/nf_internals.h``, which is in the host's byte order."""
+_BY_SOURCE_ADDRESS, _BY_PROTOCOL, _BY_SOURCE_PORT = 1 << 0, 1 << 3, 1 << 4
+"""The flags CTA_FILTER_F_* of ``net/netfilter/nf_internals.h``. Each flag for a destination follows that for the source."""
+_FLAGS: Final = Struct("=I")
+_SOURCE, _DESTINATION = 0, 1
+
+Ends = tuple[bytes, ...]
+"""The packed address and port of an entry's target, and those of its server."""
+ENDS: Final = {IPV4: Struct("24x4s24x2s14x4s24x2s"), IPV6: Struct("36x16s24x2s14x16s36x2s")}
+"""Finds them without decoding the entry. It begins with its two tuples, which have a fixed layout (ctnetlink_fill_info)."""
 
 RawEndpoint = tuple[str, int]
 """An address and a port, without the checks of :class:`~pyminuteman.addresses.Endpoint`."""
@@ -44,6 +56,25 @@ class Flow(NamedTuple):
     server: RawEndpoint
     has_reply: bool = False
     identity: bytes = b""
+
+
+class TCPState(IntEnum):
+    """``enum tcp_conntrack`` in nf_conntrack_tcp.h."""
+
+    NONE, SYN_SENT, SYN_RECV, ESTABLISHED, FIN_WAIT, CLOSE_WAIT, LAST_ACK, TIME_WAIT, CLOSE, SYN_SENT2 = range(10)
+
+
+IN_TIME_WAIT: Final = attribute(1, bytes((TCPState.TIME_WAIT,)))
+"""The attribute that a TCP entry has in that state."""
+
+
+class TCPEntry(NamedTuple):
+    """A conntrack entry of TCP."""
+
+    flow: Flow
+    state: TCPState
+    seconds_left: int
+    was_established: bool
 
 
 def request(kind: int, body: bytes, *, flags: int = 0, family: int = 0, number: int = 0) -> bytes:
@@ -79,10 +110,57 @@ def _tuple(data: bytes) -> tuple[int, RawEndpoint, RawEndpoint]:
 def list_flows(family: int, protocol: int, *, unanswered: bool) -> bytes:
     """Encode a request for the entries of a protocol. Kernels before 5.15 ignore some of the filter, and list more."""
     body = attribute(_ORIGINAL | NESTED, attribute(_TUPLE_PROTOCOL | NESTED, attribute(1, bytes((protocol,)))))
-    body += attribute(_FILTER | NESTED, attribute(1, _FILTER_BY_PROTOCOL))
+    body += attribute(_FILTER | NESTED, attribute(1, _FLAGS.pack(_BY_PROTOCOL)))
     if unanswered:
         body += attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, _SEEN_REPLY.to_bytes(4))
     return request(CONNTRACK | _CT_GET, body, flags=DUMP, family=family)
+
+
+def pack_ends(*endpoints: RawEndpoint) -> Ends:
+    """Endpoints as :data:`ENDS` gives them."""
+    ends: Ends = ()
+    for address, port in endpoints:
+        ends += parse_address(address)[1], port.to_bytes(2)
+    return ends
+
+
+def list_connections(family: int, wanted: Collection[Ends], *, by_server: bool) -> bytes:
+    """Encode a request for the TCP entries with these ends. It filters by what they share, and so may list more.
+
+    Kernels before 5.8 have no filter. Most later ones invert the one for IPv6 addresses (ctnetlink_filter_match_tuple).
+    """
+    shared = [column[0] if len(set(column)) == 1 else b"" for column in zip(*wanted, strict=True)]
+    target, target_port, server, server_port = shared
+    if family == IPV6:
+        target = server = b""
+    body, flags = _tuple_filter(_ORIGINAL, _DESTINATION, target, target_port)
+    if by_server:
+        reply, reply_flags = _tuple_filter(_REPLY, _SOURCE, server, server_port)
+        body, flags = body + reply, flags + reply_flags
+    return request(CONNTRACK | _CT_GET, body + attribute(_FILTER | NESTED, flags), flags=DUMP, family=family)
+
+
+def _tuple_filter(direction: int, end: int, address: bytes, port: bytes) -> tuple[bytes, bytes]:
+    """A tuple with one of its ends, and the attribute that has its flags. An empty address or port matches any."""
+    parts, ports, flags = b"", attribute(1, bytes((_TCP,))), _BY_PROTOCOL
+    if address:
+        parts = attribute(_TUPLE_IP | NESTED, attribute(1 + end, address))
+        flags |= _BY_SOURCE_ADDRESS << end
+    if port:
+        ports += attribute(2 + end, port)
+        flags |= _BY_SOURCE_PORT << end
+    parts += attribute(_TUPLE_PROTOCOL | NESTED, ports)
+    return attribute(direction | NESTED, parts), attribute(direction, _FLAGS.pack(flags))
+
+
+def tcp_entry_of(payload: bytes) -> TCPEntry | None:
+    """Decode a listed entry; None if it has no state of TCP."""
+    entry = attributes_of_message(payload)
+    flow, tcp = flow_of(entry), attributes(entry.get(_PROTOCOL_INFO, b"")).get(1)
+    if flow is None or tcp is None:
+        return None
+    status = int.from_bytes(entry[_STATUS])
+    return TCPEntry(flow, TCPState(attributes(tcp)[1][0]), int.from_bytes(entry.get(_TIMEOUT, b"")), bool(status & _ASSURED))
 
 
 def count_flows() -> bytes:

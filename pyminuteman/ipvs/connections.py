@@ -17,7 +17,7 @@ from pyminuteman.ipvs.service import Service, ServiceKey, key_of
 _COLUMNS = 9  # Pro FromIP FPrt ToIP TPrt DestIP DPrt State Expires
 _QUIET_SECONDS: Final = 5
 """Usually longer than a retransmission takes, and far shorter than the two minutes that the kernel waits."""
-_HANDSHAKE_SECONDS: Final = 60
+HANDSHAKE_SECONDS: Final = 60
 """The kernel's timeout in SYN_RECV, which cannot be set (``tcp_timeouts`` in ip_vs_proto_tcp.c). Each packet restarts it."""
 
 
@@ -49,7 +49,7 @@ class Connection:
     @property
     def is_abandoned(self) -> bool:
         """Internal. Whether it is a handshake in which neither end has sent anything for a few seconds."""
-        return self.state == "SYN_RECV" and _HANDSHAKE_SECONDS - self.expires_seconds > _QUIET_SECONDS
+        return self.state == "SYN_RECV" and HANDSHAKE_SECONDS - self.expires_seconds > _QUIET_SECONDS
 
     def is_over(self, destination: Destination, fin_timeout_seconds: int) -> bool:
         """Whether the connection is finished, as far as the director can see.

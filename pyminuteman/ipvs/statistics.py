@@ -97,3 +97,12 @@ class ServiceStatistics:
     rates: Rates
     destinations: Mapping[Destination, DestinationStatistics] = field(default_factory=dict)
     """In the order in which ipvsadm lists them."""
+
+
+def count_entries(statistics: Mapping[ServiceKey, ServiceStatistics]) -> int:
+    """The length of the kernel's list of connections, as far as they still have a destination."""
+    entries = 0
+    for service in statistics.values():
+        for numbers in service.destinations.values():
+            entries += numbers.connections.active + numbers.connections.inactive + numbers.connections.persistent
+    return entries

@@ -13,6 +13,7 @@ backend out, in a drain or behind a VIP, its service is adjusted. A table that t
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from pyminuteman.ipvs.plan import Plan, select
@@ -53,6 +54,13 @@ def service_to_hold(entry: Entry) -> Entry:
         return service, b"".join(row for row in destination_rows(destinations) if row[WEIGHT] != WEIGHT_0) or destinations
     key, scheduler, engine, flags, timeout, netmask = SERVICE.unpack(service)
     return SERVICE.pack(key, scheduler, engine, flags | ServiceFlags.SH_FALLBACK, timeout, netmask), destinations
+
+
+def with_rows_at_0(entry: Entry, rows: Iterable[bytes]) -> Entry:
+    """Add these destinations to a service with weight 0, so that they keep their connections and refuse no clients."""
+    service, destinations = entry
+    held = (row[: WEIGHT.start] + WEIGHT_0 + row[WEIGHT.stop :] for row in rows)
+    return service_to_hold((service, b"".join(sorted([*destination_rows(destinations), *held]))))
 
 
 def in_safe_order(plan: Plan, current: Snapshot, target: Snapshot) -> Plan:

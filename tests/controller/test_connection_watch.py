@@ -8,19 +8,23 @@ import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from errno import ENOENT, EPERM
+from functools import partial
 from random import Random
 
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from pyminuteman import Destination, IPVSTable, Scope, Service
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.outcomes import OutcomesReading
 from pyminuteman.ipvs.errors import KernelError, kernel_error
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.ipvs.tcp_metrics import TCPMetric
+from pyminuteman.testing import FakeKernel
 from pyminuteman.vips.model import BackendKey
+from tests.support.virtual_time import running
 from tests.support.waiting import PATIENCE_SECONDS
 
 HEADING = "Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData\n"
@@ -285,3 +289,27 @@ async def test_fast_polling_counts_the_dropped_connections_and_then_ends(autojum
     times, watch = await readings_after_a_removal()
     assert counts(watch) == (1, 2, 0)
     assert 5 < times[-1] < 7, "the half-open connection is decided after 5 s, and then nothing is left to follow"
+
+
+@pytest.mark.trio
+async def test_a_list_that_the_counters_show_to_be_too_long_is_not_read() -> None:
+    kernel, row = FakeKernel(), Destination(ONE.address, ONE.port)
+    IPVSTable(scope=Scope.everything(), backend=kernel).converge({Service(WEB): [row]})
+    kernel.connect(WEB, row, 0, 3000)
+    reader = Scripted(*map(line, range(1, 3001)))
+    reader.statistics = kernel.statistics
+    watch = ConnectionWatch(reader, lines_max=2500)
+    await watch.look()
+    assert (reader.read, watch.metrics()["readings_skipped_total"]) == (1000, 1)
+
+
+@pytest.mark.trio
+async def test_a_long_list_gives_way_to_a_failover_but_not_for_ever() -> None:
+    reader, events = Scripted(*map(line, range(1, 1501))), EventLog()
+    watch = ConnectionWatch(reader)
+    await watch.look()
+    async with running(partial(watch.follow, events)):
+        await wait_all_tasks_blocked()
+        events.emit("backend_out", "")
+        await wait_all_tasks_blocked()
+        assert [(await watch.look()).metrics["readings_total"] for _ in range(4)] == [1, 1, 1, 2]

@@ -116,7 +116,9 @@ def test_a_datagram_that_the_full_table_drops_is_not_blamed_on_the_firewall() ->
 
 
 def test_the_status_names_a_fault_while_it_lasts(host: Host) -> None:
+    """No check runs here."""
     events = EventLog()
+    host.table = host.table._replace(drops=0)
 
     async def pass_seconds(seconds: int, drops: int) -> None:
         for _ in range(seconds):
@@ -128,8 +130,7 @@ def test_the_status_names_a_fault_while_it_lasts(host: Host) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch_host_faults, events)
             await pass_seconds(5, drops=0)
-            assert host.readings == 0
-            timed_out(1.0, 1.0)
+            assert not list(host_fault_problems())
             await pass_seconds(30, drops=1)
             assert [(kind, "nf_conntrack_max" in text) for kind, text in host_fault_problems()] == [("host", True)]
             await pass_seconds(15, drops=0)

@@ -146,7 +146,7 @@ class Slow(FakeKernel):
         self.go_on = threading.Event()
 
     def connection_lines(self) -> Iterator[str]:
-        self.readings += 1
+        self.readings += threading.current_thread().name == "minuteman-connections"
         others = [line("TIME_WAIT", destination="0A0000FF")] * 5000
         yield from others
         assert self.go_on.wait(PATIENCE_SECONDS)
@@ -154,11 +154,15 @@ class Slow(FakeKernel):
         yield from self.connections
 
 
-def settled(table: IPVSTable, wanted: Desired) -> int:
-    """How much drains after the reading that is under way."""
+def join_searches() -> None:
     for thread in threading.enumerate():
         if thread.name == "minuteman-connections":
             thread.join(PATIENCE_SECONDS)
+
+
+def settled(table: IPVSTable, wanted: Desired) -> int:
+    """How much drains after the reading that is under way."""
+    join_searches()
     return len(table.converge(wanted).draining)
 
 
@@ -192,6 +196,7 @@ def test_one_background_scan_serves_all_services(slow: Slow) -> None:
         assert {row for row in table.snapshot().destinations(new.key) if row.weight} == set(rows)
     slow.go_on.set()
     assert settled(table, wanted) == 1, "that of port 80 is half-closed"
+    join_searches()
     assert slow.readings == 2, "one for all, and another one for that which is left"
 
 

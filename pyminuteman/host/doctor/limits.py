@@ -1,6 +1,6 @@
 """Checks the sizes of kernel tables, how long IPVS keeps idle connections, and VIPs that share a backend.
 
-The tables are those of ports, conntrack, neighbours, file descriptors and iptables.
+The tables are those of ports, conntrack, IPVS, neighbours, file descriptors and iptables.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.tools import find
-from pyminuteman.ipvs import ForwardingMethod, IPVSTable, IPVSUnavailableError, NotPermitted, Scope, Snapshot
+from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavailableError, NotPermitted, Scope, Snapshot
 from pyminuteman.ipvs.control import TIMEOUT_MAX_SECONDS
+from pyminuteman.ipvs.statistics import count_entries
 
 TIME_WAIT_SECONDS: Final = 60
 """How long a socket that closed first keeps its port (TCP_TIMEWAIT_LEN in include/net/tcp.h)."""
@@ -44,6 +45,10 @@ _WHY_CONNTRACK: Final = (
     "each masqueraded connection uses an entry until two minutes after it ends. When the table is full, the kernel drops "
     "the packets of new connections"
 )
+_ENTRIES_PER_BUCKET_MAX: Final = 8
+_BUCKET_BITS_MAX: Final = 20
+"""The most that every kernel accepts (ip_vs_conn_init in ip_vs_conn.c)."""
+_WHY_BUCKETS: Final = "IPVS searches one bucket for each packet, so crowded buckets slow all of this host's traffic down"
 _WHY_NEIGHBOURS: Final = (
     "all namespaces and containers share one neighbour table. When it has more than gc_thresh3 entries, the kernel "
     "drops packets to new neighbours, and live nodes are marked down"
@@ -110,6 +115,21 @@ def check_conntrack(netns: str | None = None) -> Finding:
     if used > _ALMOST_FULL or 0 < int(limit) < CONNTRACK_LEAST:
         return Finding("limits.conntrack", Severity.WARNING, what, _WHY_CONNTRACK, fix)
     return Finding("limits.conntrack", Severity.OK, what, _WHY_CONNTRACK)
+
+
+def check_buckets(netns: str | None = None) -> Finding | None:
+    """Compare the entries of IPVS with the size of its hash table."""
+    try:
+        with IPVSTable(scope=Scope.services(()), netns=netns) as table:
+            entries, buckets = count_entries(table.statistics()), table.information().connection_table_size
+    except IPVSError:  # other findings report that
+        return None
+    what = f"IPVS has {entries} connections in {buckets} buckets"
+    bits = min(_BUCKET_BITS_MAX, (2 * entries).bit_length())
+    if entries <= _ENTRIES_PER_BUCKET_MAX * buckets or buckets >= 1 << bits:
+        return Finding("limits.buckets", Severity.OK, what, _WHY_BUCKETS)
+    fix = f"echo 'options ip_vs conn_tab_bits={bits}' > /etc/modprobe.d/ip_vs-buckets.conf, and reboot"
+    return Finding("limits.buckets", Severity.WARNING, what, _WHY_BUCKETS, fix)
 
 
 def check_neighbours(nodes: int, netns: str | None = None) -> Finding:
@@ -185,6 +205,8 @@ def all_limits(nodes: int, netns: str | None = None) -> Iterable[Finding]:
     """Run all limit checks."""
     yield check_ports(netns)
     yield check_conntrack(netns)
+    if buckets := check_buckets(netns):
+        yield buckets
     try:
         yield check_neighbours(nodes, netns)
     except HostSetupError as error:

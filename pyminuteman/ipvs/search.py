@@ -1,0 +1,181 @@
+"""Finds the connections of some destinations, however many others the host has.
+
+Reading the list of IPVS takes quadratic time, because the kernel seeks each 4 KiB from the start (``ip_vs_conn_seq_start`` in
+ip_vs_conn.c). So there are three steps:
+
+1. A short list is simply read.
+2. Otherwise conntrack is asked, if the backend has ``tracked_connections``. The kernel filters that table in one pass.
+3. The long list is read only for the destinations that conntrack does not know, and only for a limited time.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
+
+from pyminuteman.ipvs.backend import TableBackend
+from pyminuteman.ipvs.connections import Connection, parse_connections
+from pyminuteman.ipvs.errors import IPVSError
+from pyminuteman.ipvs.statistics import count_entries
+from pyminuteman.ipvs.tracked import RowKey, Rows, Tracked
+
+SHORT_LINES: Final = 500
+"""A list of this length is read within a millisecond."""
+LINES_MAX: Final = 50_000
+"""A longer list is never read to its end."""
+_SHORT_SECONDS: Final = 0.05
+"""Of processor time. All namespaces share one table, so even a short list is slow beside a busy namespace."""
+_EXACT_LINES: Final = 10_000
+"""Up to this length, the list can tell abandoned checks from lost connections within a second."""
+_CHECK_SECONDS: Final = 70.0
+"""How long IPVS may count a check that conntrack has shown."""
+_READING_SECONDS: Final = 1.0
+
+
+@dataclass(slots=True)
+class Found:
+    """The connections of some destinations that have not ended."""
+
+    connections: dict[RowKey, list[Connection]]
+    tracked: set[RowKey] = field(default_factory=set)
+    """The destinations of which conntrack has given all."""
+    has_read_all: bool = False
+    """Whether the list of IPVS was read to its end for the others."""
+
+    def is_complete(self, row: RowKey) -> bool:
+        return self.has_read_all or row in self.tracked
+
+
+class ConnectionSearch:
+    """The searches of one table."""
+
+    def __init__(self, backend: TableBackend, clock: Callable[[], float]) -> None:
+        self._backend = backend
+        self._clock = clock
+        self._track: Callable[[Rows], Mapping[RowKey, Tracked]] | None = getattr(backend, "tracked_connections", None)
+        self._checked_at: dict[RowKey, float] = {}
+
+    @property
+    def has_conntrack(self) -> bool:
+        return self._track is not None
+
+    def in_short_list(self, rows: Rows) -> Found | None:
+        """Step 1. Return None if the list is long."""
+        deadline = time.thread_time() + _SHORT_SECONDS
+        lines: list[str] = []
+        found = Found({row: [] for row in rows})
+        try:
+            for line in islice(self._backend.connection_lines(), SHORT_LINES + 1):
+                lines.append(line)
+                if self.has_conntrack and time.thread_time() > deadline:
+                    return None
+        except (IPVSError, OSError):
+            return found
+        if len(lines) > SHORT_LINES:
+            return None
+        _read(lines, rows, found)
+        return found
+
+    def count_entries(self) -> int:
+        """The length of the list according to the counters, or 0 if they cannot be read."""
+        try:
+            return count_entries(self._backend.statistics(None))
+        except IPVSError:
+            return 0
+
+    def in_long_list(
+        self,
+        rows: Rows,
+        entries: int,
+        lines: Iterable[str] | None = None,
+        is_enough: Callable[[RowKey, Connection], bool] | None = None,
+    ) -> Found:
+        """Steps 2 and 3, which any thread may take.
+
+        Args:
+            rows: The destinations.
+            entries: The result of :meth:`count_entries`.
+            lines: A lazy reading of the list, which raises TimeoutError to give up. The default does so after a second.
+            is_enough: For a caller that only asks whether a destination is in use: whether this connection shows that.
+        """
+        found = self._in_conntrack(rows, entries)
+        unknown = {row: rows[row] for row in rows.keys() - found.tracked}
+        if is_enough is not None:
+            if entries > LINES_MAX:  # a part of the list could not show that a destination is unused
+                return found
+            for row in list(unknown):
+                if any(is_enough(row, connection) for connection in found.connections[row]):
+                    del unknown[row]
+        if unknown:
+            with suppress(IPVSError, OSError):
+                _read(self._timed_lines() if lines is None else lines, unknown, found, is_enough)
+        return found
+
+    def _in_conntrack(self, rows: Rows, entries: int) -> Found:
+        found = Found({row: [] for row in rows})
+        if self._track is None:
+            return found
+        now = self._clock()
+        checked_at = {row: at for row, at in self._checked_at.items() if now - at < _CHECK_SECONDS}
+        for row, tracked in self._track(rows).items():
+            found.connections[row] = tracked.open
+            if tracked.has_checks:
+                checked_at[row] = now
+            if tracked.is_complete(had_checks=row in checked_at and entries > _EXACT_LINES):
+                found.tracked.add(row)
+        self._checked_at = checked_at  # replaced, because another thread may be reading it
+        return found
+
+    def _timed_lines(self) -> Iterator[str]:
+        deadline = self._clock() + _READING_SECONDS
+        for line in self._backend.connection_lines():
+            if self._clock() > deadline:
+                raise TimeoutError
+            yield line
+
+
+def _read(
+    lines: Iterable[str], rows: Rows, found: Found, is_enough: Callable[[RowKey, Connection], bool] | None = None
+) -> None:
+    by_addresses: dict[tuple[str, str], list[RowKey]] = {}
+    for row, (key, destination) in rows.items():
+        by_addresses.setdefault((key.address, destination.address), []).append(row)
+    undecided = set(rows)
+    for connection in parse_connections(lines, destinations={address for _, address in by_addresses}):
+        if connection.has_ended:
+            continue
+        by_mark = by_addresses.get(("", connection.destination), [])  # a firewall mark has no address
+        for row in by_addresses.get((connection.virtual, connection.destination), []) + by_mark:
+            if not connection.concerns(*rows[row]):
+                continue
+            found.connections[row].append(connection)
+            if is_enough is not None and is_enough(row, connection):
+                undecided.discard(row)
+        if not undecided:
+            return
+    found.has_read_all = True
+
+
+class BackgroundSearch(threading.Thread):
+    """A search whose result a later call collects. The thread inherits its creator's network namespace.
+
+    Attributes:
+        rows: The caller removes each destination that may have taken new connections since the search began.
+        found: The result, once the thread has ended.
+    """
+
+    def __init__(self, rows: Iterable[RowKey], search: Callable[[], Found]) -> None:
+        super().__init__(name="minuteman-connections", daemon=True)
+        self.rows = set(rows)
+        self.found = Found({row: [] for row in self.rows})
+        self._search = search
+        self.start()
+
+    def run(self) -> None:
+        with suppress(ValueError):  # the table was closed meanwhile
+            self.found = self._search()

@@ -1,0 +1,50 @@
+"""Requests for the conntrack entries of some destinations, and the entries that come back."""
+
+import sys
+
+import pytest
+
+from pyminuteman.addresses import IPV4, IPV6
+from pyminuteman.host import nfnetlink
+from pyminuteman.host.netlink import NESTED, attribute, attributes, messages
+
+PLACES = {
+    IPV4: (("10.0.0.9", 4711), ("11.0.0.1", 80), ("10.0.0.5", 8080)),
+    IPV6: (("fd00::9", 4711), ("fd01::1", 80), ("fd00::5", 8080)),
+}
+
+
+def a_tuple(direction, source, destination):
+    from_address, from_port, to_address, to_port = nfnetlink.pack_ends(source, destination)
+    first = 1 if len(from_address) == 4 else 3
+    addresses = attribute(1 | NESTED, attribute(first, from_address) + attribute(first + 1, to_address))
+    ports = attribute(2 | NESTED, attribute(1, b"\6") + attribute(2, from_port) + attribute(3, to_port))
+    return attribute(direction | NESTED, addresses + ports)
+
+
+@pytest.mark.parametrize("family", PLACES)
+def test_an_entry_is_recognised_and_decoded(family):
+    client, target, server = PLACES[family]
+    payload = bytes(4) + a_tuple(1, client, target) + a_tuple(2, server, client) + attribute(3, (6).to_bytes(4))
+    assert nfnetlink.ENDS[family].unpack_from(payload) == nfnetlink.pack_ends(target, server)
+    assert nfnetlink.tcp_entry_of(payload) is None
+    payload += attribute(7, (99).to_bytes(4)) + attribute(4 | NESTED, attribute(1 | NESTED, attribute(1, b"\3")))
+    flow, *rest = nfnetlink.tcp_entry_of(payload)
+    assert (flow[1:4], rest) == (PLACES[family], [nfnetlink.TCPState.ESTABLISHED, 99, True])
+
+
+@pytest.mark.parametrize(
+    ("family", "others", "by_server", "flags"),
+    [
+        pytest.param(IPV4, [], True, [0b101010, 0b011001], id="all"),
+        pytest.param(IPV4, [("10.0.0.5", 9090)], True, [0b101010, 0b001001], id="only what they share"),
+        pytest.param(IPV4, [], False, [0b101010], id="an old kernel"),
+        pytest.param(IPV6, [], True, [0b101000, 0b011000], id="never an IPv6 address"),
+    ],
+)
+def test_what_the_kernel_filters_by(family, others, by_server, flags):
+    _, target, server = PLACES[family]
+    wanted = [nfnetlink.pack_ends(target, endpoint) for endpoint in (server, *others)]
+    ((_, payload),) = messages(nfnetlink.list_connections(family, wanted, by_server=by_server))
+    found = attributes(nfnetlink.attributes_of_message(payload)[25]).values()
+    assert [int.from_bytes(value, sys.byteorder) for value in found] == flags
