@@ -104,7 +104,6 @@ def test_every_setting_is_shown_and_no_secret() -> None:
         assert "hush" not in str(Claim(vip(WEB, check=check)).shown_check)
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_host_that_shuts_down_leaves_its_vips_and_the_status_names_what_is_not_checked() -> None:
     async with open_cluster() as cluster:

@@ -99,7 +99,6 @@ def full_outage(*sizes: int, has_check: bool = False) -> tuple[Kernel, list[VIP]
     return kernel, vips
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("has_check", [False, True])
 @pytest.mark.parametrize("sizes", [(3,), (40, 40, 40), (3, 200)])
 def test_dead_vips_do_not_crowd_out_retries_and_use_a_returned_server_within_a_second(sizes, has_check: bool) -> None:

@@ -54,7 +54,6 @@ async def restarted(cluster: Cluster, node: Node) -> Node:
     return node
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("restarts", [0, 2])
 @on_virtual_clock
 async def test_the_survivor_of_two_forgets_the_other_until_that_returns(tmp_path: Path, restarts: int) -> None:
@@ -122,7 +121,6 @@ async def test_a_reinstalled_host_takes_its_place_and_its_drain_and_no_vip_is_lo
         assert await listed(two) == ["n1 alive"]
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("end", ["left", "forgotten", "dead"])
 @on_virtual_clock
 async def test_only_a_node_that_may_return_keeps_its_shared_values(tmp_path: Path, end: str) -> None:

@@ -30,7 +30,6 @@ async def awaited(node: Node, after: float) -> list[str]:
     return [*drain.connected, *drain.unknown]
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("count", "stops_first", "end"), [(2, False, "dead"), (3, True, "dead"), (2, True, "forgotten"), (3, False, "forgotten")]
 )
@@ -102,7 +101,6 @@ def test_unreadable_marks_are_ignored() -> None:
     assert leftovers.read_left([leftovers.left_key(TWO.id), SharedKey.register("left-drained/x")]) == {TWO.id}
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("end", "is_drained"), [("shutdown", False), ("shutdown", True), ("leave", True), ("death", True)])
 @on_virtual_clock
 async def test_an_address_stays_out_with_its_host_until_it_answers_without_it(end: str, is_drained: bool) -> None:

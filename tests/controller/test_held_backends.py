@@ -33,7 +33,6 @@ async def listed(node) -> dict[int, tuple[str, bool]]:
     return {int(row.address.rpartition(".")[2]): (row.state, "held back" in row.detail) for row in rows}
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("left", [[vip(WEB, 11)], []], ids=["scaled down", "an empty answer"])
 @on_virtual_clock
 async def test_a_held_backend_that_refuses_is_passed_over_and_returns_when_it_answers(left) -> None:

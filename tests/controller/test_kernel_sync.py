@@ -63,7 +63,6 @@ def random_claim(rng: Random, key: VIPKey) -> Claim:
     return Claim(VIP(key, backends, VIPSettings(rng.choice(("wlc", "wlc", "mh")), drain_seconds=rng.choice((0, 0, 5)))))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(6))
 def test_a_partial_sync_equals_a_full_sync(seed: int) -> None:
     rng = Random(seed)  # noqa: S311 - of a test

@@ -171,7 +171,6 @@ def publishers(nodes, prefix="vip/"):
     return [node for node in nodes if any(key.startswith(prefix) for key in node.runner.store.own())]
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_three_nodes_publish_a_registry_that_all_read():
     async with open_cluster() as cluster:
@@ -230,7 +229,6 @@ def test_failures_are_shared_first_and_passing_default_checks_are_not_missed():
     assert verdicts.fitting(results, 1) == ({f"{shared_results.BAD}c": b"refused"}, 1)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("limits", [StoreLimits(own_keys_max=20), StoreLimits(entries_max=22)], ids=["own", "all"])
 @on_virtual_clock
 async def test_results_of_checks_make_room_for_a_new_vip(limits):

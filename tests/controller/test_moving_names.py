@@ -58,7 +58,6 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Resolver:
     return Resolver(monkeypatch, {"db": ["10.0.0.5"]})
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("files", [1, 2])
 @pytest.mark.parametrize("check", ['"tcp"', '{ kind = "tcp", rise = 3 }', '{ kind = "tcp", rise = 3, interval = "10s" }'])
 @on_virtual_clock

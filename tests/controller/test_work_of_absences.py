@@ -209,7 +209,6 @@ def same_long_file(host: int) -> dict[str, bytes]:
     return same_file(host) | own_vips(0)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("shape", [own_backends, same_long_file])
 @pytest.mark.parametrize("have_leases_ended", [False, True])
 def test_a_change_of_a_vip_that_the_dead_list_too_costs_about_the_same(shape, have_leases_ended):

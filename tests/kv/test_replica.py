@@ -177,7 +177,6 @@ def test_both_sides_of_a_comparison_get_what_they_lack() -> None:
     assert {type(message) for _, message in cluster.told} == {Summary, Same, Buckets, Rows, Want, LogPart, States}
 
 
-@pytest.mark.heavy
 def test_a_newcomer_gets_everything_and_then_is_ready() -> None:
     cluster = Cluster(3)
     big = {f"vips/{number:05}": bytes(100) for number in range(2000)}

@@ -10,7 +10,6 @@ from pyminuteman.kv import sorted_keys
 from pyminuteman.kv.sorted_keys import SortedKeys
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(4))
 def test_sorted_keys_behave_as_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "_BLOCK", 4)

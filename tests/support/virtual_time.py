@@ -54,6 +54,9 @@ def on_virtual_clock(test: Callable[..., Awaitable[None]]) -> Callable[..., None
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(trio.to_thread, "run_sync", _in_this_thread)
+            # trio runs ready tasks in a random order. This is its switch for repeatable tests.
+            patch.setattr(trio._core._run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
+            trio._core._run._r.seed(0)
             trio.run(main, clock=MockClock(autojump_threshold=0))
 
     return run
