@@ -93,6 +93,24 @@ class Monitor(Generic[K]):
         self._share_descriptors()
         self._hand_over()
 
+    async def repeat(self, keys: Iterable[K]) -> None:
+        """Internal. Make those of these checks now that are settled failures, and wait for their results."""
+        now, repeated = trio.current_time(), []
+        for key in keys:
+            before = self._watched.get(key)
+            if before is None or before.health.healthy or not before.hysteresis.is_settled:
+                continue
+            watched = TargetState(key, before.target, self._rng, now, self._remove(key))
+            watched.hysteresis = before.hysteresis  # a new one might rise faster
+            watched.hysteresis.due = now
+            self._add(watched)
+            repeated.append(watched)
+        self._hand_over()
+        for watched in repeated:
+            with trio.move_on_at(now + watched.target.policy.timeout_seconds):
+                while watched.hysteresis.due == now:  # noqa: ASYNC110 - a result that changes nothing is not announced
+                    await trio.sleep(0.05)
+
     def health(self, key: K) -> Health | None:
         """A backend's health; None if it is not checked."""
         if key in self._watched:

@@ -195,3 +195,10 @@ def test_the_checker_finds_planted_faults(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(hearing.Hearing, "_holds_in_company", lambda *_: True)
     assert "admits the demoted" in run(OLD_PRIMARY).findings[0]
     assert "cuts the primary" in run(ONLY_CHECKER).findings[0]
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("check", ["http", "exec", "tcp"])
+def test_a_node_that_boots_after_a_failover_uses_only_the_new_primary(check: str) -> None:
+    pair = replace(ONLY_CHECKER, nodes=("app", "web"), away=("app",), kind="no power", seconds=40, fails_over=True)
+    holds(run(replace(pair, check=check, policy=CheckPolicy(interval_seconds=10), sets_rise=False)))

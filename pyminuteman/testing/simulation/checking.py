@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.running_checks import CheckKey
 from pyminuteman.health.attempts import _STALL_FRACTION
-from pyminuteman.health.checks import HTTPCheck, TCPCheck
+from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.hysteresis import Hysteresis
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.results import Result
@@ -138,6 +138,7 @@ class Checks:
         self._address = address
         self._is_at_fault = partial(machines.is_at_fault, address)
         self._watched: dict[CheckKey, _Watched] = {}
+        self._repeats: list[tuple[float, list[_Watched], Callable[[float], object]]] = []
         self.due = inf
         """The time of the next check or result."""
 
@@ -161,8 +162,28 @@ class Checks:
                 one.attempt = _Attempt(now, one.target.policy.timeout_seconds, self._dial(one.target), self._is_at_fault)
             else:
                 has_changed |= one.end(one.attempt, now)
+        self._end_repeats(now)
         self._schedule()
         return has_changed
+
+    def repeat(self, keys: Iterable[CheckKey], now: float, then: Callable[[float], object] | None = None) -> None:
+        """Like the monitor's. ``then`` is called with the time when the results are in."""
+        known = (self._watched[key] for key in keys if key in self._watched)
+        repeated = [watched for watched in known if watched.state.is_settled and not watched.state.healthy]
+        for watched in repeated:
+            watched.attempt, watched.state.due = None, now
+        self._schedule()
+        if then is not None:
+            self._repeats.append((now, repeated, then))
+            self._end_repeats(now)
+
+    def _end_repeats(self, now: float) -> None:
+        repeats, self._repeats = self._repeats, []
+        for began_at, repeated, then in repeats:
+            if any(watched.state.due == began_at and watched in self._watched.values() for watched in repeated):
+                self._repeats.append((began_at, repeated, then))
+            else:
+                then(now)
 
     def known(self) -> dict[CheckKey, Health]:
         return {key: one.health for key, one in self._watched.items()}
@@ -172,5 +193,9 @@ class Checks:
 
     def _dial(self, target: Target) -> Reply:
         check = getattr(target.check, "check", target.check)  # a check at another port wraps the real one
+        if isinstance(check, CommandCheck):  # it asks the server that its arguments name, and does not tell why it fails
+            _, address, port = check.command
+            reply = self._machines.dial(self._address, BackendKey(address, int(port)), is_http=True)
+            return Reply(Result.FAILED, reply.seconds) if reply.result is Result.REFUSED else reply
         assert isinstance(check, TCPCheck | HTTPCheck), "no other checks are simulated"
         return self._machines.dial(self._address, BackendKey(check.address, check.port), is_http=isinstance(check, HTTPCheck))

@@ -131,6 +131,8 @@ class Machines:
         if sent_at is None:
             return _NO_REPLY
         round_trip = self._round_trip_seconds(client, server.address)
+        if not is_http and server in self.replicas:  # a check that only connects finds the role's port closed
+            result = Result.REFUSED
         if not is_http or result is Result.REFUSED:
             return Reply(result, sent_at + round_trip)
         return Reply(Result.FAILED if server in self.replicas else result, sent_at + 2 * round_trip)

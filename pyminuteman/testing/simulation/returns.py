@@ -1,14 +1,18 @@
 """Seeded absences beside a database with one writer: some machines are away, perhaps the database fails over, and they return.
 
-A seed draws which machines have a node and the VIP's file, the check's timing, who is away, in which way and for how long.
+A seed draws which machines have a node and the VIP's file, the check's kind and timing, who is away, how and how long.
 An old primary that returns goes on claiming its role for a while, but for less than the check's ``rise`` takes.
 :class:`~pyminuteman.testing.checkers.one_writer.OneWriter` checks the kernels. In the end, all must use the primary alone.
+Two things must happen soon after the nodes hear each other again:
+
+1. A node that returns stops using a server that the others have found demoted.
+2. If nothing has failed over, a primary whose host was cut off is used again, without waiting for the check's interval.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 from random import Random
 from typing import Final
@@ -35,10 +39,16 @@ from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
 
 _SERVICE: Final = ServiceKey.tcp("11.0.0.1", 5432)
 _CHECK_PORT: Final = 8008
+_CHECKS: Final = {
+    "http": HealthCheck("http", port=_CHECK_PORT, path="/primary"),
+    "exec": HealthCheck("exec", command=("/bin/true", "{address}", str(_CHECK_PORT))),
+    "tcp": HealthCheck("tcp", port=_CHECK_PORT),
+}
 _GATEWAY: Final = Gateway("10.255.255.254", 1, is_on_the_way=False)
 _TIMERS_SECONDS: Final = (0.4, 1.0, 3.0, 5.0, 10.0, 15.0, 20.0, 60.0, 70.0, 130.0)
 """Suspicion, a member's death, a host's silence, a blocked loop, a host's death, a handover, an orphan, and the lease."""
 _SUSPICION_SECONDS: Final = 1.5
+_SOON_SECONDS: Final = 3.0
 _RETURN_SECONDS: Final = 45.0
 """Beside its ``rise``, a return may take this long: the search for lost members, a starting daemon, and a doubted link."""
 
@@ -69,6 +79,7 @@ class Absence:
         claim_seconds: How long an old primary that was away goes on passing its check after its return.
         falls_silent: Whether an old primary that stayed ignores its check, instead of answering that it is a replica.
         is_check_hidden: Whether a firewall lets only each server itself reach the port of its check.
+        sets_rise: Whether the check sets its ``rise``, which then counts whole intervals.
     """
 
     nodes: tuple[str, ...]
@@ -81,6 +92,8 @@ class Absence:
     claim_seconds: float = 0.0
     falls_silent: bool = False
     is_check_hidden: bool = False
+    check: str = "http"
+    sets_rise: bool = True
 
     @property
     def rise_seconds(self) -> float:
@@ -88,8 +101,9 @@ class Absence:
         return (self.policy.rise + 1) * self.policy.interval_seconds * (1 + self.policy.jitter)
 
 
-def draw(rng: Random) -> Absence:
-    """Draw an absence."""
+def draw(rng: Random, of_check: Random | None = None) -> Absence:
+    """Draw an absence. ``of_check`` draws the kind of its check, and whether that is a rare one."""
+    of_check = of_check or rng
     nodes, files = (tuple(names.split()) for names in rng.choice(LAYOUTS))
     kind = rng.choice(OF_MACHINES * 2 + OF_DAEMONS)
     away = {"old" if happens(rng, 0.5) else rng.choice(nodes)}
@@ -100,6 +114,9 @@ def draw(rng: Random) -> Absence:
         away = {rng.choice(files)}
     fails_over = "new" not in away and happens(rng, 0.8 if "old" in away else 0.4)
     rise, interval = rng.choice(((2, 0.5), (8, 0.5), (20, 0.5), (20, 0.5), (12, 2.0), (50, 3.0)))
+    sets_rise = happens(of_check, 0.6)
+    if not sets_rise:
+        rise, interval = CheckPolicy().rise, of_check.choice((2.0, 10.0, 30.0))
     policy = CheckPolicy(rise=rise, interval_seconds=interval, timeout_seconds=rng.choice((1.0, 3.0)))
     seconds = rng.choice(_TIMERS_SECONDS) * rng.uniform(0.8, 1.2)
     if happens(rng, 0.4):
@@ -116,8 +133,10 @@ def draw(rng: Random) -> Absence:
         seconds=seconds,
         fails_over=fails_over,
         policy=policy,
-        claim_seconds=(rise - 1) * interval * rng.uniform(0.2, 0.85),
+        claim_seconds=(rise - 1) * interval * rng.uniform(0.2, 0.85) if sets_rise else 0.0,
         falls_silent=happens(rng, 0.3),
+        check=of_check.choice(("http", "exec", "tcp")),
+        sets_rise=sets_rise,
     )
 
 
@@ -152,13 +171,11 @@ class Database:
 
     def _vip(self) -> VIP:
         policy = self.absence.policy
-        check = HealthCheck(
-            "http",
-            port=_CHECK_PORT,
-            path="/primary",
+        check = replace(
+            _CHECKS[self.absence.check],
             interval_seconds=policy.interval_seconds,
             timeout_seconds=policy.timeout_seconds,
-            rise=policy.rise,
+            rise=policy.rise if self.absence.sets_rise else None,
         )
         backends = [Backend(self.addresses[name], _SERVICE.port) for name in ("old", "new")]
         settings = VIPSettings(check=check, when_all_fail="refuse", cut_connections=True)
@@ -187,8 +204,15 @@ class Database:
             self.checker.findings.append(f"{self.world.now:.2f} {name} does not use {primary} alone after {seconds:.0f} s")
 
     def _astray(self, primary: str) -> list[str]:
-        machines = {name: self.machines.by_address[self.addresses[name]] for name in self.hosts}
-        return [name for name, machine in machines.items() if self.checker.in_use(machine) != [self.server(primary)]]
+        return [name for name in self.hosts if self.uses(name) != [self.server(primary)]]
+
+    def uses(self, name: str) -> list[BackendKey]:
+        return self.checker.in_use(self.machines.by_address[self.addresses[name]])
+
+    def wait_for_reunion(self) -> None:
+        end = self.world.now + _RETURN_SECONDS
+        while self.world.now < end and any(len(process.node.reachable) < len(self.hosts) for process in self.world.processes):
+            self.world.run(seconds=0.25)
 
     # The database
 
@@ -268,10 +292,31 @@ def play(database: Database) -> None:
     if absence.fails_over:
         _fail_over(database, is_old_away=is_old_away)
     world.run(seconds=absence.seconds)
+    stayed = set(absence.nodes).difference(absence.away)
+    has_followed = not stayed.isdisjoint(absence.files) and all(
+        database.uses(name) == [database.server("new")] for name in stayed
+    )
     database.come_back()
+    database.wait_for_reunion()
+    if has_followed:
+        _watch_returning_nodes(database)
+    elif not absence.fails_over and is_old_away and "old" in absence.nodes and absence.kind != "no power":
+        rise_seconds = absence.rise_seconds if absence.sets_rise else 0.0
+        database.wait_for("old", rise_seconds + absence.policy.timeout_seconds + _SOON_SECONDS)
     world.run(seconds=absence.claim_seconds + absence.policy.longest_detection_seconds)
     database.wait_for("new" if absence.fails_over else "old", absence.rise_seconds + _RETURN_SECONDS)
     world.run(seconds=15.0)  # a host that waited for a timer might admit the old primary only now
+
+
+def _watch_returning_nodes(database: Database) -> None:
+    absence = database.absence
+    database.world.run(seconds=_SOON_SECONDS)
+    # A node with the file follows its own check, and an old primary keeps the clients that were cut off with it.
+    if not set(absence.files).isdisjoint(absence.away):
+        return
+    for name in absence.away:
+        if name in absence.nodes and database.server("old") in database.uses(name):
+            database.checker.findings.append(f"{database.world.now:.2f} {name} is back, and uses the demoted server")
 
 
 def _fail_over(database: Database, *, is_old_away: bool) -> None:
@@ -303,4 +348,4 @@ def run(absence: Absence, seed: int = 0, story: Story | None = None) -> Outcome:
 
 def run_seed(seed: int, story: Story | None = None) -> Outcome:
     """Run the absence of a seed."""
-    return run(draw(seeded("returns", seed)), seed, story)
+    return run(draw(seeded("returns", seed), seeded("checks", seed)), seed, story)
