@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter
 from typing import Final
@@ -115,12 +115,14 @@ class DesiredStateBuilder:
     def refresh(self, reach: Mapping[str, Reach]) -> DesiredState:
         return at_once(self.refreshing(reach))
 
-    def refreshing(self, reach: Mapping[str, Reach]) -> Pieces[DesiredState]:
+    def refreshing(self, reach: Mapping[str, Reach], settle_names: Callable[[], object] = tuple) -> Pieces[DesiredState]:
         """Compute the desired state; the same object as last time if nothing changed.
 
-        ``reach`` is keyed by host address. Hosts not in it are not members, and count as reachable.
+        ``reach`` is keyed by host address. Hosts not in it are not members, and count as reachable. ``settle_names`` is
+        called when the table has all its VIPs.
         """
         yield from self.judge_changes()
+        settle_names()
         self.state = yield from self.table.refreshing_with(reach)
         new, self._new_authors = self._new_authors, {}
         if changed := {key: author for key, author in new.items() if self.authors.get(key) != author}:

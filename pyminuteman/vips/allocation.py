@@ -107,6 +107,10 @@ class Allocation:
         slot = self._slots.get(name)
         return None if slot is None else self._range.address(slot)
 
+    def is_displaced(self, name: str) -> bool:
+        """Internal. Whether a name is not in its home slot."""
+        return self._slots.get(name) != self._homes.get(name)
+
     @property
     def homeless(self) -> list[str]:
         """Names that found no address because the range is too small; sorted."""

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from pyminuteman._util.strings import counted
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.claims.kept_addresses import Move
 from pyminuteman.controller.operators.overrides import Override, Overrides, OverrideTarget, is_weight
 from pyminuteman.membership import (
     Conflict,
@@ -61,6 +62,15 @@ class BackendChange(NamedTuple):
         if exclusion is None:
             return f"{vip}: {backend} takes connections again", data
         return str(exclusion), data | {"reason": exclusion.reason.label, "held": exclusion.held}
+
+
+def move_event(move: Move) -> EventMessage:
+    """The event for a name that has lost its address."""
+    text = (
+        f"the name {move.name} has moved from {move.before} to {move.after or 'no address'} because of {move.other}. "
+        "Clients that have looked it up must do so again"
+    )
+    return "conflict", text, move._asdict()
 
 
 def vip_events(

@@ -1,0 +1,181 @@
+"""A name keeps its address for as long as it exists, and all hosts agree on it."""
+
+from itertools import count, product
+from random import Random
+
+import pytest
+import trio
+
+from pyminuteman import VIP, Backend
+from pyminuteman.addresses import IPV4
+from pyminuteman.controller.claims.kept_addresses import PREFIX, KeptAddresses, Move, honours_records
+from pyminuteman.kv.store import Entry
+from pyminuteman.vips.address_book import AddressBook
+from pyminuteman.vips.allocation import AddressRange
+from pyminuteman.vips.desired import NameRecord
+from pyminuteman.vips.model import VIPName
+from pyminuteman.vips.names import dns_name
+from tests.controller.virtual_cluster import open_cluster
+from tests.support.messages import node_id
+from tests.support.virtual_time import on_virtual_clock
+
+RANGE = AddressRange.parse("11.0.0.0", "11.0.0.16")
+NAMES = [VIPName(f"app{number:02}", "minuteman") for number in range(60)]
+LESSER, GREATER, *_ = (name for name in NAMES if RANGE.home(dns_name(name)) == RANGE.home(dns_name(NAMES[0])))
+HOME = RANGE.address(RANGE.home(dns_name(LESSER)))
+CLOCK = count(1000)
+
+
+class Host:
+    def __init__(self, number):
+        self.id, self.book, self.names = node_id(number), AddressBook([RANGE]), set()
+        self.kept = KeptAddresses(self.id, self.book)
+        self.skew = number * 7 % 5 * 10
+
+    def look(self, names, records=None, *, is_honoured=True):
+        for name in set(names) - self.names:
+            self.book.add(name)
+        for name in self.names - set(names):
+            self.book.remove(name)
+        self.names = set(names)
+        if records is not None:
+            self.kept.read(records)
+        self.kept.settle(next(CLOCK) + self.skew, is_honoured=is_honoured)
+        addresses = {name: self.book.address(name, IPV4) for name in names}
+        assert len(set(addresses.values())) == len(names)
+        return addresses
+
+
+def records_of(hosts):
+    records = []
+    for host in hosts:
+        records += (Entry(owner=host.id, key=key, value=value) for key, value in host.kept.entries.items())
+    return records
+
+
+def agreed(hosts, names):
+    """Exchange records until none changes, and return the addresses."""
+    for _ in range(20):
+        records = records_of(hosts)
+        first, *others = (host.look(names, records) for host in hosts)
+        if records_of(hosts) == records:
+            assert all(other == first for other in others)
+            return first
+    pytest.fail("the hosts do not settle")
+
+
+def changed(names, rng):
+    if len(names) > rng.randrange(12):
+        return names - {rng.choice(sorted(names))}
+    return names | {rng.choice(NAMES)}
+
+
+def play(seed):
+    rng, numbers = Random(seed), count(1)  # noqa: S311
+    hosts, addresses = [Host(next(numbers)) for _ in range(rng.randint(1, 5))], {}
+    for _ in range(30):
+        names, records = set(addresses), records_of(hosts)
+        event = rng.choice(("name", "name", "name", "name", "join", "restart", "split"))
+        if event == "name":
+            names = changed(names, rng)
+            for host in hosts:  # each hears of the name before or after the others' records
+                assert addresses.items() & host.look(names, rng.choice((None, records_of(hosts)))).items() == {
+                    pair for pair in addresses.items() if pair[0] in names
+                }
+        elif event == "join":
+            hosts = [*hosts[1:], Host(next(numbers))]
+            assert hosts[-1].look(names, records) == addresses
+        elif event == "restart":
+            hosts = [Host(next(numbers)) for _ in hosts]
+            assert all(host.look(names, records) == addresses for host in hosts)
+        elif len(hosts) > 1 and len(names) < 12:
+            sides = [(side, names | set(rng.sample(NAMES, 2))) for side in (hosts[:1], hosts[1:])]
+            names = set().union(*(agreed(*side) for side in sides))
+        before, addresses = addresses, agreed(hosts, names)
+        assert all(addresses[name] == before[name] for name in names & before.keys()), (seed, event)
+        for _ in range(50):  # more time passes than the clocks differ by
+            next(CLOCK)
+    agreed(hosts, ())
+    assert not records_of(hosts)
+
+
+@pytest.mark.parametrize("seeds", [range(5), pytest.param(range(5, 500), marks=pytest.mark.heavy)], ids=["few", "many"])
+def test_no_name_moves_whatever_comes_and_goes(seeds):
+    for seed in seeds:
+        play(seed)
+
+
+def test_a_name_without_a_collision_has_the_address_of_its_hash_and_no_record():
+    host = Host(1)
+    assert agreed([host], {LESSER}) == {LESSER: HOME}
+    assert not host.kept.entries
+
+
+@pytest.mark.parametrize(("first", "second"), [(LESSER, GREATER), (GREATER, LESSER)])
+def test_after_a_split_the_later_name_moves_and_both_are_named(first, second):
+    left, right = Host(5), Host(10)
+    assert left.look({first})[first] == right.look({second})[second] == HOME
+    addresses = agreed([left, right], {first, second})
+    assert addresses[first] == HOME
+    assert Move(dns_name(second), HOME, addresses[second], dns_name(first)) in right.kept.moves
+
+
+def test_an_operator_can_take_a_recorded_address_and_the_name_does_not_move_back():
+    host = Host(1)
+    host.look({GREATER})
+    other = agreed([host], {LESSER, GREATER})[LESSER]
+    host.book.reserve(HOME)
+    after = agreed([host], {LESSER, GREATER})
+    assert after[LESSER] == other
+    assert host.kept.moves == [Move(dns_name(GREATER), HOME, after[GREATER], f"the VIP at {HOME}")]
+    host.book.release(HOME)
+    assert agreed([host], {LESSER, GREATER}) == after
+
+
+def test_beside_an_older_release_the_hash_decides_and_its_upgrade_moves_no_name():
+    assert [honours_records(release) for release in (None, "0.6.0", "0.7.0", "0.60.0")] == [False, False, True, True]
+    host = Host(1)
+    host.look({GREATER}, is_honoured=False)
+    before = host.look({LESSER, GREATER}, is_honoured=False)
+    assert before[LESSER] == HOME
+    assert agreed([host, Host(2)], {LESSER, GREATER}) == before
+
+
+def test_a_host_resumes_its_addresses_without_the_store_and_ignores_unusable_records():
+    host = Host(1)
+    host.kept.resume({dns_name(GREATER): NameRecord((HOME,))})
+    value = bytes(8) + dns_name(GREATER).encode()
+    records = [Entry(owner=node_id(2), key=PREFIX + key, value=value) for key in ("nonsense", "12.0.0.1", "fd00::1")]
+    assert host.look({LESSER, GREATER}, records)[GREATER] == HOME
+
+
+@on_virtual_clock
+async def test_whole_nodes_keep_addresses_and_tell_of_a_move(monkeypatch, tmp_path):
+    monkeypatch.setattr(AddressRange, "home", lambda *_: 7)
+    backends = [Backend("10.0.0.9", 80)]
+    shop, preview = (VIP.tcp(VIPName(label, "minuteman"), 80, backends) for label in ("shop", "preview"))
+
+    async def expect(**wanted):
+        await trio.sleep(2)
+        for node, label in product(cluster.nodes, wanted):
+            assert node.runner.state.names[f"{label}.minuteman"].addresses == (f"11.0.0.{wanted[label]}",)
+
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        first = await cluster.start()
+        first.source.push([shop])
+        await expect(shop=7)
+        first.source.push([shop, preview])
+        await cluster.start()
+        await expect(shop=7, preview=8)
+        for node in cluster.nodes:
+            await node.stop()
+        first, _ = [await cluster.start_again(node) for node in cluster.nodes]
+        first.source.push([shop, preview])
+        await first.runner.ready.wait()
+        cluster.nodes[1].source.push([])
+        await expect(shop=7, preview=8)
+        first.source.push([shop, preview, VIP.tcp("11.0.0.8", 81, backends)])
+        await expect(shop=7, preview=9)
+        (text,) = (event.text for event in first.events.since(0) if event.kind == "conflict")
+        assert "preview.minuteman has moved from 11.0.0.8 to 11.0.0.9 because of the VIP at 11.0.0.8" in text
