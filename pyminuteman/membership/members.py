@@ -132,7 +132,9 @@ class Members:
             state = self._states.get(twin.id)
             if state is None:  # this node itself
                 return True
-            if state.reachable and state.status is MemberStatus.ALIVE:
+            if state.status is not MemberStatus.ALIVE:
+                continue
+            if state.reachable or twin.id in self._active:  # the failure detector judges a neighbour
                 return True
         return False
 

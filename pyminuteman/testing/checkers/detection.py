@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import groupby
 
-from pyminuteman.membership.effects import MemberDown, MemberSuspect, Notification, ViewChanged
+from pyminuteman.membership.effects import MemberDown, MemberStatus, MemberSuspect, Notification, ViewChanged
+from pyminuteman.membership.records import Record
 from pyminuteman.testing.checkers.checker import Checker
 from pyminuteman.testing.simulation.bounds import Bounds
 from pyminuteman.testing.simulation.process import Process
@@ -44,6 +45,8 @@ class DetectionInTime(Checker):
             key = (process, notification.record.id, notification.record.epoch)
             if self._is_dead(notification):
                 self._down.setdefault(key, time)
+                if _has_successor(process, notification.record):
+                    return  # two processes cannot have one endpoint, so there is nothing to wait for
             waited = time - self._last_suspected.get(key[:2], time)
             if waited < self.world.config.down_after_seconds * (1 - self.world.faults.clock_drift) - 1e-6:
                 self.found(time, process, f"gave {self.world.name_of(key[1])} up {waited:.3f} s after it suspected it")
@@ -89,3 +92,8 @@ class DetectionInTime(Checker):
             if seconds is None or seconds > bound:
                 when = "never" if seconds is None else f"only after {seconds:.3f} s"
                 yield f"{process.name} {what} {victim.name}, dead at {died:.4f}, {when}; the bound is {bound:.3f} s"
+
+
+def _has_successor(observer: Process, dead: Record) -> bool:
+    alive = (member.record for member in observer.node.members().values() if member.status is MemberStatus.ALIVE)
+    return any((record.name, record.endpoint) == (dead.name, dead.endpoint) for record in alive)
