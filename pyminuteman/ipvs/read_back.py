@@ -58,7 +58,7 @@ class SnapshotWithDrains(Snapshot):
 
     def __init__(self, table: Snapshot, draining: Collection[tuple[bytes, bytes]]) -> None:
         super().__init__(table.entries, table.features)
-        self._draining = draining
+        self._draining = frozenset(draining)
 
     def destinations(self, key: ServiceKey | Service) -> tuple[Destination, ...]:
         service = self.service(key)

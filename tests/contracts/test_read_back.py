@@ -1,5 +1,6 @@
 """Reading a service and writing it back changes nothing, on the doubles and on a real kernel."""
 
+from copy import deepcopy
 from dataclasses import replace
 
 import pytest
@@ -14,6 +15,7 @@ READINGS = {
     "statistics": lambda table: {WEB: list(table.statistics()[WEB].destinations)},
     "snapshot": lambda table: table.snapshot(),
     "copy of a snapshot": lambda table: dict(table.snapshot()),
+    "deep copy of a snapshot": lambda table: deepcopy(table.snapshot()),
     "part of a snapshot": lambda table: {WEB: table.snapshot().destinations(WEB)},
 }
 
