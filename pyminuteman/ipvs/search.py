@@ -44,6 +44,8 @@ class Found:
     connections: dict[RowKey, list[Connection]]
     tracked: set[RowKey] = field(default_factory=set)
     """The destinations of which conntrack has given all."""
+    presumed: set[RowKey] = field(default_factory=set)
+    """Those of them whose missing connections are taken for checks. The list may still show that one is a client's."""
     has_read_all: bool = False
     """Whether the list of IPVS was read to its end for the others."""
 
@@ -108,6 +110,7 @@ class ConnectionSearch:
         if is_enough is not None:
             if entries > LINES_MAX:  # a part of the list could not show that a destination is unused
                 return found
+            unknown |= {row: rows[row] for row in found.presumed}
             for row in list(unknown):
                 if any(is_enough(row, connection) for connection in found.connections[row]):
                     del unknown[row]
@@ -128,6 +131,8 @@ class ConnectionSearch:
                 checked_at[row] = now
             if tracked.is_complete(had_checks=row in checked_at and entries > _EXACT_LINES):
                 found.tracked.add(row)
+                if not tracked.is_complete(had_checks=False):
+                    found.presumed.add(row)
         self._checked_at = checked_at  # replaced, because another thread may be reading it
         return found
 

@@ -98,3 +98,16 @@ def test_what_the_drain_of_a_cluster_waits_for(tracked, others, is_awaited):
     host, drained = BusyHost(tracked, others=others), replace(LEAVES, weight=0)
     host.converge(STAYS, drained)
     assert bool(host.table.statistics_for_drains()[WEB.key].destinations[drained].connections.active) == is_awaited
+
+
+def test_checks_do_not_hide_a_client_that_only_the_list_has():
+    host, drained = BusyHost(answer(active=30, has_checks=True), others=20_000), replace(LEAVES, weight=0)
+    host.connections.append(line(1))
+    host.converge(STAYS, drained)
+    assert host.table.statistics_for_drains()[WEB.key].destinations[drained].connections.active
+
+
+def test_a_scheduler_that_cannot_skip_a_weight_of_0_loses_its_destination_at_once():
+    host, cut = BusyHost(answer("ESTABLISHED", active=1)), []
+    host.table.converge({replace(WEB, scheduler="dh"): [STAYS]}, on_cut=lambda found, _: cut.extend(found))
+    assert (host.table[WEB], len(cut)) == ((STAYS,), 1)
