@@ -26,6 +26,7 @@ from pyminuteman.node import operator_sources
 from pyminuteman.sources import saved_addresses
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.file import FileSource, read_again
+from pyminuteman.sources.this_host import introduce
 from pyminuteman.vips.policy import Policy
 
 _WITHDRAW_SECONDS: Final = 2.0
@@ -226,9 +227,8 @@ class Configurator:
         self.readers = {source.name: known[source.name] for source in self.config.sources}
         runner = self._runner
         for reader in readers.values():
+            introduce(reader, partial(make.member_addresses, runner.membership), self.config.node.name)
             if isinstance(reader, FileSource):  # also one that a program has made itself
-                reader.name_context.member_addresses = partial(make.member_addresses, runner.membership)
-                reader.name_context.node_name = self.config.node.name
                 reader.name_context.saved = self.saved_addresses
 
         def make_runner(name: str, source: Source) -> SourceRunner:

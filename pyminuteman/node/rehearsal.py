@@ -18,6 +18,7 @@ from pyminuteman.node import composition as make
 from pyminuteman.sources.backend_rows import other_family
 from pyminuteman.sources.base import Source, SourceState, awaits_lookups
 from pyminuteman.sources.file import FileSource, paths_read
+from pyminuteman.sources.this_host import introduce
 from pyminuteman.vips.check_files import closed_to_service
 from pyminuteman.vips.model import VIP
 
@@ -66,9 +67,7 @@ def _reads(source: SourceConfig, directory: Path) -> bool:
 
 def _read(config: Configuration, reader: Source) -> SourceState | None:
     node = config.node
-    if isinstance(reader, FileSource):
-        reader.name_context.node_name = node.name
-        reader.name_context.member_addresses = lambda: ((node.advertise or node.bind).address, *node.addresses)
+    introduce(reader, lambda: ((node.advertise or node.bind).address, *node.addresses), node.name)
     return trio.run(_first_state, reader)
 
 

@@ -39,7 +39,7 @@ class SourceProblem:
         where: The place: a file and key, a task and label.
         reason: What is wrong with it, and what is accepted.
         kind: ``invalid`` for a mistake, ``ignored`` for a file that is no VIP file, and ``unresolved`` for a host name whose
-            lookup has failed, which leaves nothing out.
+            lookup has failed. Such a name keeps the addresses that it had.
     """
 
     where: str

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import logging
-import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import trio
 
-from pyminuteman._system.local_addresses import is_assigned, outward_addresses
 from pyminuteman.sources.address_cache import REFRESH_SECONDS, HostAddresses
 from pyminuteman.sources.backend_names import BackendNames, NamesOfVIP
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.name_changes import NameChanges
 from pyminuteman.sources.name_moves import NameMoves
-from pyminuteman.sources.own_name import is_own_name, own_answer
 from pyminuteman.sources.saved_addresses import Addresses, SavedAddresses
+from pyminuteman.sources.this_host import ThisHost
 from pyminuteman.vips.model import VIPKey
 
 _FIRST_ANSWERS_SECONDS: Final = 0.2
@@ -24,18 +22,15 @@ _FIRST_ANSWERS_SECONDS: Final = 0.2
 _log = logging.getLogger("pyminuteman.daemon")
 
 
-class NameContext:
-    """What the names of one source need beyond a single opening of it. A node or a command sets these attributes.
+class NameContext(ThisHost):
+    """What the names of one file source need beyond a single opening of it.
 
     Attributes:
-        member_addresses: Returns the addresses at which other nodes know this host.
-        node_name: The node's configured name, which counts as a name of this host.
-        saved: Has the addresses from before a restart.
+        saved: Has the addresses from before a restart. A node or a command sets it.
     """
 
     def __init__(self, source: str) -> None:
-        self.member_addresses: Callable[[], Sequence[str]] = tuple
-        self.node_name = ""
+        super().__init__()
         self.saved = SavedAddresses()
         self.source = source
         self.backends = BackendNames()
@@ -47,7 +42,7 @@ class FileNames:
     def __init__(self, put: Callable[[SourceState], None], context: NameContext) -> None:
         self._put = put
         self._context = context
-        self._hosts = HostAddresses(interpret=self._interpret)
+        self._hosts = HostAddresses(interpret=context.mark_own)
         self._changes = NameChanges()
         self._moves = NameMoves()
         self._listed = SourceState()
@@ -77,11 +72,6 @@ class FileNames:
                 if self._named:
                     self._hand_on()
 
-    def _interpret(self, name: str, found: Sequence[str]) -> Sequence[str]:
-        if is_own_name(name, (socket.gethostname(), self._context.node_name)):
-            return own_answer(found, is_assigned)
-        return found
-
     def _addresses(self) -> Addresses:
         return {name: found for name in self._names if (found := self._hosts.answer(name).addresses)}
 
@@ -97,7 +87,7 @@ class FileNames:
         addresses = self._addresses()
         self._log_changes(addresses)
         context.saved.remember(context.source, addresses, is_complete=not self._listed.unknown)
-        own = (*context.member_addresses(), *outward_addresses()) if self._named else ()
+        own = context.addresses() if self._named else ()
         left = self._moves.follow({name: self._hosts.answer(name) for name in self._names}, trio.current_time())
         self._wait.deadline = min(self._wait.deadline, self._moves.again_at)
         self._put(context.backends.resolve(self._listed, self._named, self._hosts.answer, own, left))

@@ -13,6 +13,7 @@ from pyminuteman.sources import address_cache
 from pyminuteman.sources.consul import source as consul_module
 from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.sources.options import parse_source
+from pyminuteman.sources.this_host import introduce
 from pyminuteman.testing import consul_double
 from pyminuteman.testing.consul_double import ConsulDouble
 from tests.sources.consul_sources import PATIENCE, TAG, consul, following, settled, shown, source_of
@@ -384,6 +385,16 @@ async def test_problems_of_instances_are_in_the_state(consul: ConsulDouble) -> N
             state = await anext(states)
     assert shown(state) == {"tcp://11.0.0.1:80": []}
     assert "is neither an IP address nor a host name" in state.problems[0].reason
+
+
+@pytest.mark.trio
+async def test_this_hosts_name_gives_the_nodes_address(consul: ConsulDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+    Resolver(monkeypatch, {"web1.example": ["127.0.1.1"]})
+    consul.register("web", "web1.example", tags=(TAG,))
+    source = source_of(consul)
+    introduce(source, lambda: ["10.0.0.7"], "web1")
+    async with source.states() as states:
+        assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.7*1"]}
 
 
 @pytest.mark.trio

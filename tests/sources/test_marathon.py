@@ -14,10 +14,11 @@ from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.mesos import marathon as marathon_module
 from pyminuteman.sources.mesos.marathon import MarathonOptions, MarathonSource
 from pyminuteman.sources.sse import EventDecoder
+from pyminuteman.sources.this_host import introduce
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.marathon_double import MarathonDouble, open_marathon_double
 from pyminuteman.vips.model import VIPName
-from tests.sources.support import SOON, SteadyClock, states_of, steady_clock
+from tests.sources.support import SOON, Resolver, SteadyClock, states_of, steady_clock
 from tests.support.waiting import until_async
 
 __all__ = ["steady_clock"]
@@ -294,3 +295,18 @@ async def test_names_are_those_of_its_framework_and_agents_may_be_chosen(caplog:
     assert [record.message.partition(": task")[2] for record in caplog.records if record.levelname == "WARNING"] == [
         " mom/web.2: VIP_0: 'fd00::1:80' is read as [fd00::1]:80; write it with brackets"
     ]
+
+
+@pytest.mark.parametrize(
+    ("host", "addresses", "problems"),
+    [("web1", ["10.0.0.7"], []), ("web2", ["10.0.0.2"], []), ("web3", [], ["the agent web3"])],
+)
+async def test_an_agents_name_is_treated_as_in_a_file(monkeypatch, host, addresses, problems):
+    Resolver(monkeypatch, {"web1": ["127.0.1.1"], "web2": ["10.0.0.2"]})
+    async with open_marathon_double(double := MarathonDouble(app("/a:80", host=host))):
+        source = MarathonSource(options(double))
+        introduce(source, lambda: ["10.0.0.7"], "web1")
+        async with states_of(source) as following:
+            state = await following()
+    assert [backend.address for vip in state.vips for backend in vip.backends] == addresses
+    assert [problem.where for problem in state.problems] == problems

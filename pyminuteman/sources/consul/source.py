@@ -33,6 +33,7 @@ from pyminuteman.sources.consul.queries import Queries, Query
 from pyminuteman.sources.consul.services import assemble
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.sources.tags import is_claimed
+from pyminuteman.sources.this_host import ThisHost
 
 SERVICES_MAX: Final = 128
 """Limit on watched services: each holds a connection, and an agent allows 200 per client (http_max_conns_per_client)."""
@@ -69,7 +70,8 @@ class ConsulSource:
         self._http = http
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._backoff = backoff
-        self._memory = _Memory()
+        self.name_context = ThisHost()
+        self._memory = _Memory(HostAddresses(deadline_seconds=3, interpret=self.name_context.replace_own))
         self.status = SourceStatus(
             counters={"queries": 0, "unchanged": 0, "index_resets": 0, "failures": 0, "states": 0, "services": 0}
         )
@@ -117,12 +119,12 @@ def from_spec(spec: SourceSpec) -> Source:
 class _Memory:
     """State that survives reopening the source."""
 
+    host_names: HostAddresses
     catalog: dict[str, frozenset[str]] = field(default_factory=dict)
     seen: dict[str, VisibleInstances] = field(default_factory=dict)
     sidecars: set[str] = field(default_factory=set)
     """Services in the catalog that are proxies for others; their tags are ignored."""
     last: SourceState = field(default_factory=SourceState)
-    host_names: HostAddresses = field(default_factory=lambda: HostAddresses(deadline_seconds=3))
 
 
 class _Run:

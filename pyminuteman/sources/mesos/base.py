@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 from typing import Any, ClassVar, Generic, TypeVar
@@ -22,6 +22,7 @@ from pyminuteman.sources.mesos.servers import Servers
 from pyminuteman.sources.mesos.tasks import Task, TaskMemory, TaskPhase
 from pyminuteman.sources.mesos.vips import vips_of
 from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.this_host import ThisHost
 from pyminuteman.vips.model import VIPSettings
 
 _log = logging.getLogger("pyminuteman.sources")
@@ -99,6 +100,7 @@ class TaskSource(ABC, Generic[OptionsT]):
         self.status = OutageStatus()
         self.memory = TaskMemory()
         self.roster = Roster()
+        self.name_context = ThisHost()
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._warned: frozenset[SourceProblem] = frozenset()
 
@@ -108,7 +110,7 @@ class TaskSource(ABC, Generic[OptionsT]):
     @abstractmethod
     async def _run(self, latest: LatestState) -> None: ...
 
-    async def _build_state(self, tasks: list[Task]) -> SourceState:
+    async def _build_state(self, tasks: list[Task], unresolved: Iterable[str]) -> SourceState:
         options = self.options
         tasks = [task for task in tasks if options.agent in {"", task.agent}]
         result = await trio.to_thread.run_sync(partial(vips_of, tasks, ipv6=options.ipv6, settings=options.settings))
@@ -118,4 +120,9 @@ class TaskSource(ABC, Generic[OptionsT]):
             if warning not in self._warned:
                 _log.warning("%s: %s", self.name, warning)
         self._warned = frozenset(result.warnings)
-        return result.state
+        return replace(result.state, problems=(*result.state.problems, *map(_unresolved_agent, sorted(unresolved))))
+
+
+def _unresolved_agent(name: str) -> SourceProblem:
+    reason = f"its host name does not resolve, so its tasks get no connections. Try 'getent ahosts {name}'"
+    return SourceProblem(f"the agent {name}", reason, kind="unresolved")
