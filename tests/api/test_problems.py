@@ -7,10 +7,12 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.addresses import NodeId
 from pyminuteman.api.problems import problems
 from pyminuteman.controller.backends.shared_results import VIPVerdict
 from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.status.snapshot import Observation
+from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceProblem, SourceState, SourceStatus
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
@@ -80,3 +82,15 @@ def test_a_check_of_the_vip_that_another_node_makes_hides_the_default_check(reas
     assert seen.failure_of(WEB, TWO) == ((OTHER, reason) if reason else None)
     (row,) = [row for vip in backends(seen)["vips"] for row in vip["backends"] if row["cause"] == "unhealthy"]
     assert row["detail"] == reason
+
+
+def test_a_fresh_crash_comes_first_among_many_old_problems() -> None:
+    nodes = [NodeId(bytes([number]) * 16) for number in range(50, 250)]
+    members = {node: Member(record(node, f"i-{at}", f"10.0.1.{at}"), MemberStatus.DOWN, at) for at, node in enumerate(nodes)}
+    orphans = tuple(Claim(VIP(WEB, ()), "web", node=str(node)) for node in nodes)
+    seen = observation(members=members, orphans=orphans, notices=(("host", "a fault"),) * 200)
+    assert len(problems(seen)) == 100
+    for kind in ("member", "orphaned"):
+        first, *_, last = texts(kind, seen)
+        assert first.startswith("i-199 ")
+        assert last.startswith("190 more ")

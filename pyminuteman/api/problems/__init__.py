@@ -6,7 +6,8 @@ key or command that fixes it. Drains and weights of 0 are wanted, and are no pro
 
 from __future__ import annotations
 
-from itertools import chain, islice
+from collections import Counter
+from itertools import chain
 from typing import Final
 
 from pyminuteman.api import schema
@@ -20,7 +21,7 @@ _MAX_PROBLEMS: Final = 100
 
 
 def problems(observation: Observation) -> list[schema.Problem]:
-    """The node's problems, worst first."""
+    """The node's problems. The worst kinds come first, and the newest of each kind."""
     finders = (
         node.of_kernels,
         vips.failed_open,
@@ -30,12 +31,24 @@ def problems(observation: Observation) -> list[schema.Problem]:
         vips.of_backends,
         checks.of_kept_claims,
         cluster.of_members,
+        vips.of_orphans,
         cluster.of_absent_checks,
         host_names.of_absent_lookups,
         host_names.of_overrides,
     )
     found = chain.from_iterable(find(observation) for find in finders)
-    return [schema.Problem(kind, text) for kind, text in islice(found, _MAX_PROBLEMS)]
+    return _fair_share([schema.Problem(kind, text) for kind, text in found])
+
+
+def _fair_share(found: list[schema.Problem]) -> list[schema.Problem]:
+    """Cut the list to its limit, at the cost of the kinds that have the most. The order stays."""
+    counts: Counter[str] = Counter()
+    ranked = []
+    for position, problem in enumerate(found):
+        counts[problem.kind] += 1
+        ranked.append((counts[problem.kind], position))
+    positions = sorted(position for _, position in sorted(ranked)[:_MAX_PROBLEMS])
+    return [found[position] for position in positions]
 
 
 def node_state(observation: Observation) -> str:

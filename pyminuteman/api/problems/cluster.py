@@ -20,7 +20,7 @@ _UNITS: Final = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 
 
 def troubled_members(observation: Observation) -> list[Member]:
-    """The members that are neither alive nor have left, worst first.
+    """The members that are neither alive nor have left, newest first.
 
     Isolation is reported once, not for each unheard member.
     """
@@ -29,7 +29,7 @@ def troubled_members(observation: Observation) -> list[Member]:
         for member in observation.members.values()
         if member.status in _TROUBLED and not (observation.isolation and member.status is MemberStatus.UNHEARD)
     ]
-    return sorted(troubled, key=lambda member: (_TROUBLED.index(member.status), member.since))
+    return sorted(troubled, key=lambda member: (-member.since, _TROUBLED.index(member.status)))
 
 
 def of_this_member(observation: Observation) -> Found:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from math import inf
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate, counted
@@ -18,6 +19,7 @@ from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal, RefusalReason
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
+from pyminuteman.vips.state_times import VIPTimes
 
 _REMEDIES: Final = {
     RefusalReason.NO_RULE: "Add a [[policy.rule]] for that source",
@@ -31,6 +33,7 @@ _REMEDIES: Final = {
     RefusalReason.BACKEND: "Add its network to the backend_networks of the source's [[policy.rule]]",
 }
 ADD_NETWORK: Final = "Add its network to ipvs.managed"
+_UNKNOWN_TIMES: Final = VIPTimes(0.0)
 _OR_FLOAT: Final = "or a LAN address to host.floating"
 
 
@@ -61,9 +64,15 @@ def troubled_vips(observation: Observation) -> list[tuple[str, VIPKey, Resolutio
     return by_state["out"] + by_state["degraded"]
 
 
+def _last_change(observation: Observation, vip: VIPKey) -> float:
+    """When a backend of a VIP last went in or out."""
+    times = observation.state_times.get(vip, _UNKNOWN_TIMES)
+    return max(times.changed.values(), default=times.first)
+
+
 def failed_open(observation: Observation) -> Found:
     """Services whose backends all fail."""
-    services = list(observation.desired.failed_open)
+    services = sorted(observation.desired.failed_open, key=lambda one: -_last_change(observation, one.vip))
     for service in services[:LISTED_MAX]:
         backends = observation.desired.resolutions[service.vip].vip.backends if service.reason is Reason.UNHEALTHY else ()
         checks = (observation.health_of(service.vip, backend.key) for backend in backends)
@@ -96,7 +105,6 @@ def of_claims(observation: Observation) -> Found:
         yield "unaddressed", f"{name} has no address: {why}. See names.ipv4_range and names.ipv6_range"
     yield from _missing_tags(observation)
     yield from _without_ops(observation)
-    yield from _orphans(observation)
     yield from _publishing(observation)
 
 
@@ -104,12 +112,15 @@ def of_backends(observation: Observation) -> Found:
     """Backends that take no connections although they should, and checks that cannot be run."""
     yield from _ejections(observation)
     troubled = [row for row in troubled_vips(observation) if row[2].services and not row[2].failed_open]
+    troubled.sort(key=lambda row: (row[0] != "out", -_last_change(observation, row[1])))
     for _, key, resolution in troubled[:LISTED_MAX]:
         total = len(resolution.vip.backends)
         failing = [one for one in resolution.exclusions if is_failure(one)] or resolution.exclusions
+        times = observation.state_times.get(key, _UNKNOWN_TIMES)
+        newest = max(failing, key=lambda one: times.of(one.backend))
         text = (
             f"{vip_name(key) or key}: {total - len(resolution.exclusions) or 'none'} of {counted(total, 'backend')} in use. "
-            f"{failing[0].backend}: {_why(observation, failing[0])}. See 'minuteman backends --out'"
+            f"{newest.backend}: {_why(observation, newest)}. See 'minuteman backends --out'"
         )
         yield "backends", text
     yield from rest("backends", len(troubled), "VIPs lack backends; see 'minuteman backends --out'")
@@ -242,19 +253,21 @@ def _copies(claims: Sequence[Claim], hosts: Mapping[str, str]) -> list[Claim]:
     ]
 
 
-def _orphans(observation: Observation) -> Found:
-    """One problem for each dead node whose claims are kept."""
+def of_orphans(observation: Observation) -> Found:
+    """One problem for each dead node whose claims are kept, newest first."""
     by_node: dict[str, set[str]] = {}
     for claim in observation.orphans:
         by_node.setdefault(claim.node, set()).add(str(claim.vip.key))
     names = observation.names()
-    for node, vips in sorted(by_node.items()):
+    since = {str(node): member.since for node, member in observation.members.items()}
+    for node in sorted(by_node, key=lambda one: (-since.get(one, -inf), one))[:LISTED_MAX]:
         text = (
-            f"{names(node)} is down, and no other node lists its backends for {abbreviate(sorted(vips))}. "
+            f"{names(node)} is down, and no other node lists its backends for {abbreviate(sorted(by_node[node]))}. "
             "They stay in use while they answer. List them on another node, or remove them with: "
             f"minuteman members forget {shlex.quote(names(node))}"
         )
         yield "orphaned", text
+    yield from rest("orphaned", len(by_node), "nodes are down, and no other node lists their backends")
 
 
 def _publishing(observation: Observation) -> Found:
