@@ -33,7 +33,7 @@ class Remembered:
     def __init__(self, kept_seconds: float) -> None:
         self.lost: dict[NodeId, Member] = {}
         self.needed: Container[NodeId] = ()
-        self._kept_seconds = kept_seconds
+        self.kept_seconds = kept_seconds
         self._started_at = -inf
         self._has_dropped = False
 
@@ -61,7 +61,7 @@ class Remembered:
     def prune(self, now: float) -> bool:
         """Drop the members that have expired. Return whether any member was dropped since the last call."""
         if now >= self._started_at + _STARTING_SECONDS:
-            old = (node for node, member in self.lost.items() if now >= member.since + self._kept_seconds)
+            old = (node for node, member in self.lost.items() if now >= member.since + self.kept_seconds)
             self.drop(node for node in old if node not in self.needed)
         has_dropped, self._has_dropped = self._has_dropped, False
         return has_dropped

@@ -398,7 +398,7 @@ def test_the_edits_of_a_live_host_reach_the_orphans_before_the_next_review_is_du
     assert not orphans.doubted_hosts, "the clients have no other backend"
     cluster.write(0, own_backends(0))
     cluster.look()
-    assert orphans.doubted_hosts == {address_of(1)}
+    assert orphans.doubted_hosts.keys() == {address_of(1)}
     edited = [VIP(key, [on(address_of(0))], VIPSettings(scheduler="rr")) for key in VIPS]
     cluster.write(0, BY_HAND | encode([Claim(vip, "file") for vip in edited]))
     cluster.look()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -26,7 +27,7 @@ from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.health.checks import ConnectionRefused, TCPCheck
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.kv import StoreLimits, open_store
-from pyminuteman.membership import open_membership
+from pyminuteman.membership import MembershipConfig, open_membership
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.memory_transport import MemoryNetwork
@@ -49,6 +50,7 @@ class Node:
         self.life = trio.CancelScope()
         self.ended = trio.Event()
         self.seed = number
+        self.name = f"n{number}"
 
     async def stop(self, *, leave: bool = False) -> None:
         self.runner.membership.leave_at_end = leave
@@ -87,6 +89,8 @@ class Cluster:
         self.silent: set[int] = set()
         self.disks: Path | None = None
         """If set, each host has a state directory in it."""
+        self.config = MembershipConfig()
+        self.probes: Counter[int] = Counter()
         self._nursery = nursery
 
     async def start(
@@ -103,6 +107,9 @@ class Cluster:
         """Boot the host of a stopped node. Without its state directory, it gets a new id."""
         node = self.nodes[stopped.number - 1] = Node(stopped.number, Rig(), PushSource())
         node.seed = stopped.seed + 1000
+        return await self.boot(node)
+
+    async def boot(self, node: Node) -> Node:
         await self._nursery.start(self._run, node, None)
         return node
 
@@ -111,6 +118,7 @@ class Cluster:
 
     async def answer(self, check: TCPCheck) -> None:
         host = int(check.address.rpartition(".")[2])
+        self.probes[host] += 1
         await trio.sleep(inf if host in self.silent else 0)
         if host in self.refusing and not check.refusal_passes:
             raise ConnectionRefused("refused")
@@ -120,7 +128,8 @@ class Cluster:
         disk = self.disks and self.disks / str(node.number)
         async with (
             open_membership(
-                name=f"n{node.number}",
+                name=node.name,
+                config=self.config,
                 transport=self.network.transport(node.endpoint),
                 contacts=[self.nodes[0].endpoint] if node.number > 1 else [],
                 insecure=True,

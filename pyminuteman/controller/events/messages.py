@@ -20,6 +20,7 @@ from pyminuteman.membership import (
     MemberUpdated,
     Notification,
     PartitionSuspected,
+    Record,
 )
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
@@ -62,6 +63,17 @@ class BackendChange(NamedTuple):
         if exclusion is None:
             return f"{vip}: {backend} takes connections again", data
         return str(exclusion), data | {"reason": exclusion.reason.label, "held": exclusion.held}
+
+
+def long_absence_event(record: Record, *, is_drained: bool) -> EventMessage:
+    """The event for a member that has been away for too long."""
+    text = (
+        f"{record.name} has been away for membership.forget_after_seconds. "
+        "Until it returns, it adds no backends to the VIPs that live nodes define, and no drain waits for it"
+    )
+    if is_drained:
+        text += ". It will still be drained then"
+    return "member_left", text, {"node": str(record.id), "name": record.name}
 
 
 def move_event(move: Move) -> EventMessage:

@@ -3,6 +3,7 @@
 1. A member that is only remembered is down, or unheard if this node hears nobody.
 2. A node with the name and the endpoint of a dead one takes its place in the list. The dead one's claims stay.
 3. A forgotten member is not listed, unless it is alive.
+4. Nor is a retired one: its host is long dead, and nothing but a drain is left of it.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ class Roster:
     """The other members. Each is in one of the first three attributes.
 
     Attributes:
-        unlisted: Those that are replaced, or that a starting node may yet hear. They have names, and can be forgotten.
+        unlisted: Those that are replaced or retired, or that a starting node may yet hear. Commands still find them.
         successors: For each member that is replaced, the node in its place.
     """
 
@@ -36,6 +37,7 @@ def roster_of(
     remembered: Mapping[NodeId, Member],
     forgotten: Container[NodeId],
     is_starting: bool,
+    retired: Container[NodeId] = (),
 ) -> Roster:
     """Sort the members that the protocol knows, and those that this node remembers."""
     hears_others = any(member.status is MemberStatus.ALIVE for member in members.values())
@@ -52,11 +54,23 @@ def roster_of(
             roster.forgotten[node] = member
         elif not member.record.name:
             continue  # 0.3.0 has saved it, so nobody can tell whether it is replaced
-        elif node in roster.successors or (is_starting and node not in members):
+        elif node in roster.successors or node in retired or (is_starting and node not in members):
             roster.unlisted[node] = member
         else:
             roster.listed[node] = member
     return roster
+
+
+def displaced(me: Record, members: Iterable[Member]) -> frozenset[NodeId]:
+    """The absent members at whose endpoints a node of another name has been heard since."""
+    names = {me.endpoint: me.name}
+    found = set()
+    for member in sorted(members, key=lambda one: (one.status is not MemberStatus.ALIVE, -one.since)):
+        record = member.record
+        name = names.setdefault(record.endpoint, record.name)
+        if name != record.name and member.status is not MemberStatus.ALIVE:
+            found.add(record.id)
+    return frozenset(found)
 
 
 def _successors(me: Record, members: Iterable[Member]) -> dict[NodeId, NodeId]:

@@ -2,7 +2,7 @@
 
 1. A node that has left or is forgotten loses its drain, the serials of its pushes, and the note that its table is gone.
 2. So does a node that is replaced, but its drain passes to the node in its place: the operator has drained the host.
-3. A node that is merely dead keeps its drain, because it may come back.
+3. A node that is merely dead keeps its drain, because it may come back. :func:`surplus_drains` is the limit of that.
 4. One that has left keeps it while a VIP lists a backend on its host. The register ``left-drained/NODE`` marks such a drain,
    because nodes that start later do not know who has left.
 
@@ -11,12 +11,12 @@ Writes raise :class:`~pyminuteman.kv.errors.StoreError`, and can be repeated.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.operators.overrides import drain_key
+from pyminuteman.controller.operators.overrides import Override, drain_key
 from pyminuteman.kv.operations import Assign, Remove, SharedKey
 from pyminuteman.kv.store import Store
 
@@ -24,6 +24,8 @@ PUSHED: Final = "pushed/"
 """The prefix of the registers ``pushed/NODE/SOURCE``."""
 LEFT_DRAINED: Final = "left-drained/"
 TABLE_GONE: Final = "table-gone/"
+RETIRED_KEPT: Final = 256
+REPAIR_SECONDS: Final = 90 * 86_400.0
 
 
 def table_gone_key(node: NodeId) -> SharedKey:
@@ -43,6 +45,12 @@ def read_left(keys: Iterable[SharedKey]) -> set[NodeId]:
         with suppress(ValueError):
             nodes.add(NodeId.parse(key.name.removeprefix(LEFT_DRAINED)))
     return nodes
+
+
+def surplus_drains(retired: Mapping[NodeId, Override], wall: float) -> list[NodeId]:
+    """Of the drains of long dead hosts, those that are neither among the newest nor young enough to be for a repair."""
+    oldest = sorted(retired, key=lambda node: retired[node].at)[:-RETIRED_KEPT]
+    return [node for node in oldest if wall - retired[node].at >= REPAIR_SECONDS]
 
 
 async def remove_notes(store: Store, is_gone: Callable[[NodeId], bool]) -> None:

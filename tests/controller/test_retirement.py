@@ -1,0 +1,122 @@
+"""What goes when a host has been dead for ``forget_after_seconds``, and what stays."""
+
+import pytest
+import trio
+
+from pyminuteman.controller.status.reader import drain_progress
+from pyminuteman.vips.model import BackendKey
+from tests.controller.fleet import DAY, complaints, names, open_fleet
+from tests.controller.kernel_rig import API, WEB, vip
+from tests.controller.test_cluster_behaviour import ANN, all_have
+from tests.support.virtual_time import on_virtual_clock
+
+BOTH = {1: 1, 2: 1}
+
+
+def farewells(node):
+    return [event.data["name"] for event in node.events.since(0) if "forget_after_seconds" in event.text]
+
+
+async def awaited(node):
+    await node.commands.drain(node.id, **ANN)
+    await trio.sleep(3)
+    return drain_progress(node.runner)[node.id].unknown
+
+
+@pytest.mark.parametrize(("how", "is_drained"), [("crash", True), pytest.param("shutdown", False, marks=pytest.mark.heavy)])
+@on_virtual_clock
+async def test_nothing_is_left_of_a_dead_host_until_it_returns(tmp_path, how, is_drained):
+    async with open_fleet(tmp_path) as (fleet, one, two):
+        third = await fleet.start(3)
+        if is_drained:
+            await one.commands.drain(third.id, **ANN)
+        await fleet.end(third, how)
+        await trio.sleep(DAY - 10)
+        assert one.runner.controller.orphans.kept
+        await trio.sleep(DAY)
+        await all_have([one, two], BOTH)
+        assert (await names(one), await complaints(one), await fleet.probes_of_dead()) == (["n2"], [], 0)
+        assert farewells(one) == farewells(two) == ["n3"]
+        third = await fleet.start(3, is_new=False)
+        await all_have([one, two, third], BOTH | {3: int(not is_drained)}, seconds=20)
+
+
+@on_virtual_clock
+async def test_its_own_vip_stays_and_no_drain_waits_for_the_next_holder_of_its_address(tmp_path):
+    async with open_fleet(tmp_path) as (fleet, one, _two):
+        await fleet.end(await fleet.start(3, vip(WEB, 3), vip(API, 9)), "crash")
+        await trio.sleep(30)
+        fleet.cluster.silent, fleet.cluster.refusing = set(), {3}
+        await trio.sleep(DAY + 30)
+        assert (one.kernel.weights(WEB), one.kernel.weights(API)) == (BOTH, {9: 1})
+        assert (await names(one), farewells(one)) == (["n2", "n3"], ["n3"])
+        await fleet.end(one, "stop")
+        restarted = await fleet.start(1, is_new=False)
+        await trio.sleep(20)
+        assert not await awaited(restarted)
+
+
+@on_virtual_clock
+async def test_a_backend_that_answers_stays_and_may_restart(tmp_path):
+    async with open_fleet(tmp_path) as (fleet, one, two):
+        await fleet.end(await fleet.start(3), "crash")
+        await trio.sleep(30)
+        fleet.cluster.silent.clear()  # the host has booted, but its daemon has not
+        await trio.sleep(DAY)
+        fleet.cluster.refusing.add(3)
+        await trio.sleep(40)
+        fleet.cluster.refusing.clear()
+        await all_have([one, two], BOTH | {3: 1}, seconds=60)
+
+
+@pytest.mark.heavy
+@on_virtual_clock
+async def test_a_live_host_whose_daemon_is_stopped_is_awaited(tmp_path):
+    async with open_fleet(tmp_path) as (fleet, one, _two):
+        third = await fleet.start(3)
+        await fleet.end(third, "stop")
+        fleet.cluster.refusing.add(3)
+        await trio.sleep(3 * DAY)
+        assert await awaited(one) == {third.id}
+        assert not farewells(one)
+
+
+@pytest.mark.heavy
+@on_virtual_clock
+async def test_a_death_outlasts_the_nodes_that_saw_it(tmp_path):
+    async with open_fleet(tmp_path) as (fleet, one, two):
+        await fleet.end(await fleet.start(3), "crash")
+        await trio.sleep(DAY - 40)
+        later = [await fleet.start(4), await fleet.start(5)]
+        await fleet.end(one, "leave")
+        await fleet.end(two, "leave")
+        assert later[0].runner.controller.orphans.kept
+        await trio.sleep(70)
+        assert not later[0].runner.controller.orphans.kept
+
+
+@on_virtual_clock
+async def test_a_drain_that_still_covers_a_backend_stays_in_view(tmp_path):
+    async with open_fleet(tmp_path) as (fleet, one, two):
+        third = await fleet.start(3)
+        one.source.push([vip(WEB, 1), vip(API, 1, 3)])
+        await one.commands.drain(third.id, **ANN)
+        await fleet.end(third, "shutdown")
+        await trio.sleep(DAY + 60)
+        fleet.cluster.silent.clear()
+        await trio.sleep(20)
+        await all_have([one, two], {1: 1, 3: 0}, API)
+        assert third.id in (await one.status.observe()).node_drains
+
+
+@pytest.mark.parametrize(("name", "by_address", "weight"), [("new", False, 1), ("n3", False, 0), ("new", True, 0)])
+@on_virtual_clock
+async def test_the_drain_of_a_node_goes_with_its_name(tmp_path, name, by_address, weight):
+    async with open_fleet(tmp_path) as (fleet, one, two):
+        old = await fleet.start(3)
+        await one.commands.drain((None, BackendKey("10.0.0.3", 80)) if by_address else old.id, **ANN)
+        await fleet.end(old, "shutdown")
+        await trio.sleep(15)
+        new = await fleet.start(3, name=name)
+        await trio.sleep(10)
+        await all_have([one, two, new], BOTH | {3: weight})
