@@ -3,6 +3,8 @@
 import pytest
 import trio
 
+from pyminuteman.controller.operators.leftovers import surplus_drains
+from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.controller.status.reader import drain_progress
 from pyminuteman.vips.model import BackendKey
 from tests.controller.fleet import DAY, complaints, names, open_fleet
@@ -120,3 +122,9 @@ async def test_the_drain_of_a_node_goes_with_its_name(tmp_path, name, by_address
         new = await fleet.start(3, name=name)
         await trio.sleep(10)
         await all_have([one, two, new], BOTH | {3: weight})
+
+
+def test_a_drain_ends_only_if_it_is_old_and_there_are_too_many():
+    drains = {day: Override("ann", day * 86_400.0) for day in range(258)}
+    assert surplus_drains(drains, 90.5 * 86_400) == [0]
+    assert surplus_drains(drains, 1000 * 86_400) == [0, 1]

@@ -487,3 +487,14 @@ def test_pending_indirect_probes_are_bounded() -> None:
     for number in range(100):
         setting.detector.asked(IndirectProbe(number, node_id(1)), make_peer(9), START + 1)
     assert len(setting.detector.heard(setting.watch().peer, START + 1)) == 32
+
+
+@pytest.mark.parametrize("is_precaution", [False, True])
+def test_a_precaution_does_not_count_as_further_local_trouble(is_precaution: bool) -> None:
+    setting = Setting(neighbours=3)
+    for number in (1, 2, 3):
+        _, now = setting.begin(number)
+    setting.watch().is_precaution = is_precaution
+    setting.judge_until_done(now)
+    assert setting.watch().extended
+    assert (setting.detector.health.score(now) > 0) != is_precaution

@@ -68,6 +68,7 @@ def test_a_check_is_read_and_written_back(written, check, shown):
         (HTTP | {"timeout": "soon"}, "timeout", "'soon' is not a time"),
         (HTTP | {"statuses": "300-200"}, "statuses", "is not a status or a range"),
         (HTTP | {"statuses": [99]}, "statuses", "99 is not a status"),
+        (HTTP | {"statuses": [200] * 501}, "statuses", "more than 500 items"),
         (HTTP | {"statuses": []}, "statuses", "is not a list of statuses"),
         (HTTP | {"headers": {"Host": "a"}}, "headers", "cannot be set"),
         (HTTP | {"headers": {"A": "1\r\nB: 2"}}, "headers", "printable ASCII"),

@@ -22,7 +22,7 @@ from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.membership.config import MembershipConfig
-from pyminuteman.membership.effects import Effect
+from pyminuteman.membership.effects import Effect, MemberStatus
 from pyminuteman.membership.records import Record
 from pyminuteman.testing.checkers.one_writer import OneWriter
 from pyminuteman.testing.simulation.balancers import BalancerCore, Balancers
@@ -211,8 +211,15 @@ class Database:
 
     def wait_for_reunion(self) -> None:
         end = self.world.now + _RETURN_SECONDS
-        while self.world.now < end and any(len(process.node.reachable) < len(self.hosts) for process in self.world.processes):
+        while self.world.now < end and not self._is_united():
             self.world.run(seconds=0.25)
+
+    def _is_united(self) -> bool:
+        for process in self.world.processes:
+            heard = sum(member.status is MemberStatus.ALIVE for member in process.node.members().values())
+            if heard < len(self.hosts) - 1:
+                return False
+        return True
 
     # The database
 
