@@ -69,7 +69,7 @@ def long_absence_event(record: Record, *, is_drained: bool) -> EventMessage:
     """The event for a member that has been away for too long."""
     text = (
         f"{record.name} has been away for membership.forget_after_seconds. "
-        "Until it returns, it adds no backends to the VIPs that live nodes define, and no drain waits for it"
+        "Until it is heard again, it adds no backends to the VIPs that live nodes define, and no drain waits for it"
     )
     if is_drained:
         text += ". It will still be drained then"
