@@ -19,12 +19,13 @@ def in_use(node):
 
 
 @pytest.mark.parametrize(("fails_over", "primary"), [(False, "10.0.0.1"), (True, "10.0.0.2")], ids=["a blip", "a failover"])
+@pytest.mark.parametrize("files", [2, 3])
 @on_virtual_clock
-async def test_the_primary_is_used_long_before_the_next_regular_check(fails_over, primary):
+async def test_the_primary_is_used_long_before_the_next_regular_check(fails_over, primary, files):
     async with open_cluster() as cluster:
         cluster.refusing = {2}
         old, standby, client = [await cluster.start() for _ in range(3)]
-        for node in old, standby:
+        for node in (old, standby, client)[:files]:
             node.source.push([DATABASE])
         await trio.sleep(4)
         assert in_use(client) == ["10.0.0.1"]

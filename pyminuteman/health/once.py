@@ -1,0 +1,33 @@
+"""Runs checks that no monitor watches, once each."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, TypeVar
+
+import trio
+
+from pyminuteman.health.attempts import attempt
+from pyminuteman.health.monitor import Target
+from pyminuteman.health.results import Result
+
+K = TypeVar("K")
+
+_AT_ONCE: Final = 16
+
+
+async def passing(targets: Mapping[K, Target]) -> list[K]:
+    """The keys of the checks that pass."""
+    waiting, passed = list(targets.items()), []
+
+    async def work() -> None:
+        while waiting:
+            key, target = waiting.pop()
+            made = await attempt(target.check, target.policy.timeout_seconds)
+            if made.result is Result.PASSED:
+                passed.append(key)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(waiting), _AT_ONCE)):
+            nursery.start_soon(work)
+    return passed
