@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks.failures.layout import REQUESTS_PER_SECOND
-from benchmarks.failures.report import failed, origins
+from benchmarks.failures.report import origins
 from benchmarks.tables import report, table, write_page
 
 RESULTS = Path(__file__).resolve().parent / "results/busy.json"
@@ -25,6 +25,10 @@ class Load(NamedTuple):
 
 LOADS = {"0": Load(100), "40000": Load(110), "400000": Load(200)}
 """By the number of other entries."""
+
+
+def failed(counts: Mapping[str, int]) -> int:
+    return counts["failed_attempts"] + counts["failed_accepted"]
 
 
 def cell(lane: Mapping[str, Any]) -> str:

@@ -503,3 +503,15 @@ def test_deaths_that_lie_far_apart_are_no_partition_and_hide_none() -> None:
     for number in (1, 2, 3):
         assert partitions(setting, range(number, number + 1), SETTLED + 60 * number) == []
     assert partitions(setting, range(4, 7), SETTLED + 600) == [PartitionSuspected(unreachable=3, reachable=4)]
+
+
+@pytest.mark.parametrize("is_neighbour", [False, True])
+def test_a_successor_waits_for_the_verdict_on_an_unreachable_neighbour(is_neighbour: bool) -> None:
+    setting = Setting(0)
+    setting.members = Members(CONFIG, setting.active, lambda record: [make_record(1)] if record.id == node_id(2) else [])
+    setting.link(1 if is_neighbour else 3)
+    setting.members.mark_reachable(make_record(1), START)
+    setting.mark_unreachable()
+    setting.members.mark_reachable(make_record(2), SETTLED)
+    expected = (MemberStatus.ALIVE, None) if is_neighbour else (MemberStatus.DOWN, MemberStatus.ALIVE)
+    assert (setting.status(1), setting.status(2)) == expected
