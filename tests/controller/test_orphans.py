@@ -257,6 +257,17 @@ def test_only_the_latest_absences_without_claims_are_remembered() -> None:
     assert node.controller.orphans.absences.known.keys() == {OTHER, *gone[5:]}
 
 
+def test_an_absence_is_remembered_while_it_overrules_a_published_copy(monkeypatch) -> None:
+    monkeypatch.setattr("pyminuteman.controller.claims.absences.EMPTY_KEPT", 1)
+    node = bereft(on(HERE), more=BY_HAND)
+    node.look()
+    absence = node.controller.orphans.absences.known[OTHER]
+    write(node, THIRD, copy_of(claimed(on(HERE)), absence.notice.rank))
+    absence.remove(*absence.claims, None)
+    node.replica.lapses.add(Lapse(LOWER[0].id, (1, 1), {}), 0.0)
+    assert node.weights() == node.weights(after=10) == {}
+
+
 @pytest.mark.parametrize("status", [ALIVE, LEFT])
 def test_a_node_that_withdraws_its_claims_or_leaves_has_no_orphans(status: MemberStatus) -> None:
     assert bereft(on(HERE), status=status).weights() == {}

@@ -3,13 +3,18 @@
 import pytest
 import trio
 
+from pyminuteman.controller.claims.deaths import Deaths
 from pyminuteman.controller.operators.leftovers import surplus_drains
-from pyminuteman.controller.operators.overrides import Override
+from pyminuteman.controller.operators.overrides import Override, Overrides
+from pyminuteman.controller.retirement import Retirement
 from pyminuteman.controller.status.reader import drain_progress
+from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.vips.model import BackendKey
 from tests.controller.fleet import DAY, complaints, names, open_fleet
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.controller.test_cluster_behaviour import ANN, all_have
+from tests.controller.test_controller import ME, OTHER, THERE, Node
+from tests.controller.test_reachability import record
 from tests.support.virtual_time import on_virtual_clock
 
 BOTH = {1: 1, 2: 1}
@@ -128,3 +133,14 @@ def test_a_drain_ends_only_if_it_is_old_and_there_are_too_many():
     drains = {day: Override("ann", day * 86_400.0) for day in range(258)}
     assert surplus_drains(drains, 90.5 * 86_400) == [0]
     assert surplus_drains(drains, 1000 * 86_400) == [0, 1]
+
+
+@pytest.mark.parametrize("is_remembered", [False, True])
+@pytest.mark.parametrize("now", [DAY - 1, DAY])
+def test_a_drained_host_stays_retired_when_its_absence_is_no_longer_kept(now, is_remembered):
+    controller = Node().controller
+    controller.overrides = Overrides({OTHER: Override("ann", 0.0)})
+    controller.orphans.deaths = Deaths(lambda: now, DAY)
+    retirement = Retirement(ME, controller, has_entries=lambda _: False)
+    retirement.follow({OTHER: Member(record(2, THERE), MemberStatus.DOWN, 0.0)} if is_remembered else {}, (), now)
+    assert (OTHER in retirement.retired) == (now == DAY)
