@@ -25,6 +25,15 @@ QUICK_LOOPS = (
 
 HEAVY = ("api/test_openapi.", "docs/test_site.")
 """Files that also need Python packages which `make test` does not install."""
+FOR_COVERAGE = (
+    "api/test_second_day.", "controller/floating/test_election.", "controller/floating/test_histories.",
+    "controller/test_chances.", "controller/test_checks_after_returns.", "controller/test_departures.",
+    "controller/test_drains_of_absent_hosts.", "controller/test_held_backends.", "controller/test_kept_addresses.",
+    "controller/test_kernel_sync.", "controller/test_laggards.", "controller/test_large_tables.",
+    "controller/test_moving_names.", "controller/test_removals.", "controller/test_retirement.", "controller/test_suspects.",
+    "controller/test_sync_schedule.", "controller/test_work_of_absences.", "membership/test_restarts.",
+)  # fmt: skip
+"""Costly files that coverage needs. `make test` leaves out those of their tests that `make coverage` runs."""
 
 COMPACT_KERNEL_SET = ("contracts/", "kernel/test_ipvsadm_parity.", "kernel/test_traffic.", "kernel/test_daemon_cluster.")
 """The tests on a real kernel that `make test` runs. All others with the mark ``kernel`` are long."""
@@ -119,6 +128,7 @@ MARKS = {
     "long": is_long,
     "slow": is_slow,
     "heavy": is_heavy,
+    "for_coverage": lambda item: name_of(item).startswith(FOR_COVERAGE),
     "batch": is_batch,
     "simulation": is_simulation,
     "real_time": is_real_time,
