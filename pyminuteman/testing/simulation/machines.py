@@ -75,6 +75,8 @@ class Machines:
         self.servers: set[BackendKey] = set()
         self.blocked: dict[tuple[str, BackendKey], Result] = {}
         self.version = 0
+        self.role_port: int | None = None
+        """A check that only connects finds this port of a replica closed."""
         self.replicas: set[BackendKey] = set()
         self.away_until: dict[str | BackendKey, float] = {}
         self.round_trips: dict[str, float] = {}
@@ -131,7 +133,7 @@ class Machines:
         if sent_at is None:
             return _NO_REPLY
         round_trip = self._round_trip_seconds(client, server.address)
-        if not is_http and server in self.replicas:  # a check that only connects finds the role's port closed
+        if not is_http and server.port == self.role_port and server in self.replicas:
             result = Result.REFUSED
         if not is_http or result is Result.REFUSED:
             return Reply(result, sent_at + round_trip)

@@ -154,6 +154,7 @@ class Database:
         self.absence = absence
         cores = _BehindAGateway(seed)
         self.machines = cores.machines
+        self.machines.role_port = _CHECK_PORT
         self.world = Simulation(seed, nodes=len(absence.nodes), core=cores, story=story)
         self.machines.clock = lambda: self.world.now
         self.hosts = dict(zip(absence.nodes, self.world.hosts, strict=True))
