@@ -93,7 +93,7 @@ class _Outbox:
 class BulkExchange:
     """A node's TCP streams. ``take`` is called with the sender's boot id and each payload received.
 
-    ``fault`` is told when libcrypto fails, which ends only that stream. ``loss_log`` is told of lost payloads.
+    ``fault`` is called when libcrypto fails, which ends only that stream. ``loss_log`` logs lost payloads.
     """
 
     def __init__(

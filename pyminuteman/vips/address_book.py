@@ -153,7 +153,7 @@ class AddressBook:
         """Internal."""
         return address in self._reserved
 
-    def place_of(self, name: NameInFamily) -> str | None:
+    def address_of(self, name: NameInFamily) -> str | None:
         """Internal. The name's address."""
         return self._pins.get(name) or self._allocations[name[1]].address(name[0])
 
@@ -185,7 +185,7 @@ class AddressBook:
     def address(self, name: VIPName, family: int) -> str | None:
         """The address of the name in that family; None if it has none (:meth:`reason` says why)."""
         dns = self.dns_name(name)
-        return None if dns is None or family not in self._ranges else self.place_of((dns, family))
+        return None if dns is None or family not in self._ranges else self.address_of((dns, family))
 
     def reason(self, name: VIPName, family: int) -> str:
         """Why the name has no address in that family; empty when it has one."""
@@ -196,7 +196,7 @@ class AddressBook:
             return f"{owner} also has the DNS name {dns}, and takes precedence"
         if family not in self._allocations:
             return "no range of addresses of this family was given"
-        return "" if self.place_of((dns, family)) else f"the range of addresses is too full for {dns}"
+        return "" if self.address_of((dns, family)) else f"the range of addresses is too full for {dns}"
 
     @property
     def shadowed(self) -> Mapping[VIPName, VIPName]:

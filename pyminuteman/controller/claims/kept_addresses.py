@@ -123,21 +123,21 @@ class KeptAddresses:
 
     def _ending(self) -> list[Tenure]:
         tenures = (self._tenures[name] for name in sorted(self._changed) if name in self._tenures)
-        return [tenure for tenure in tenures if self._book.place_of(tenure.name) != tenure.address]
+        return [tenure for tenure in tenures if self._book.address_of(tenure.name) != tenure.address]
 
     def _note_moves(self) -> None:
         ending = self._ending()
         former = {tenure.address: tenure.name[0] for tenure in ending}
-        present = {self._book.place_of(name): name[0] for name in self._changed.union(self._recorded)}
+        present = {self._book.address_of(name): name[0] for name in self._changed.union(self._recorded)}
         for _, name, before in ending:
             if not self._book.has(name):
                 continue
-            after = self._book.place_of(name)
+            after = self._book.address_of(name)
             other = present.get(before) or former.get(after or "") or "its address on other hosts"
             self.moves.append(Move(name[0], before, after, f"the VIP at {before}" if self._book.is_reserved(before) else other))
 
     def _follow(self, name: NameInFamily, honoured: Tenure | None, now: int) -> None:
-        address, tenure = self._book.place_of(name), self._tenures.pop(name, None)
+        address, tenure = self._book.address_of(name), self._tenures.pop(name, None)
         self._recorded.discard(name)
         if address is None:
             return

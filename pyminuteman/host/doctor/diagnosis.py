@@ -11,12 +11,7 @@ from pyminuteman.addresses import Contact, Endpoint
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.doctor.clock import ClockWatch, check_synchronised
 from pyminuteman.host.doctor.host_ports import check_host_ports
-from pyminuteman.host.doctor.limits import (
-    all_limits,
-    check_idle_connections,
-    check_iptables,
-    check_shared_backends,
-)
+from pyminuteman.host.doctor.limits import all_limits, check_idle_connections, check_iptables, check_shared_backends
 from pyminuteman.host.doctor.managers import check_managers
 from pyminuteman.host.doctor.network_settings import (
     check_bridge,
