@@ -48,14 +48,15 @@ async def test_nothing_is_left_of_a_dead_host_until_it_returns(tmp_path, how, is
         await all_have([one, two, third], BOTH | {3: int(not is_drained)}, seconds=20)
 
 
+@pytest.mark.parametrize("server", [3, 9], ids=["on that host", "elsewhere"])
 @on_virtual_clock
-async def test_its_own_vip_stays_and_no_drain_waits_for_the_next_holder_of_its_address(tmp_path):
+async def test_its_own_vip_stays_and_no_drain_waits_for_the_next_holder_of_its_address(tmp_path, server):
     async with open_fleet(tmp_path) as (fleet, one, _two):
-        await fleet.end(await fleet.start(3, vip(WEB, 3), vip(API, 9)), "crash")
+        await fleet.end(await fleet.start(3, vip(WEB, 3), vip(API, server)), "crash")
         await trio.sleep(30)
         fleet.cluster.silent, fleet.cluster.refusing = set(), {3}
         await trio.sleep(DAY + 30)
-        assert (one.kernel.weights(WEB), one.kernel.weights(API)) == (BOTH, {9: 1})
+        assert (one.kernel.weights(WEB), one.kernel.weights(API)) == (BOTH, {server: 1})
         assert (await names(one), farewells(one)) == (["n2", "n3"], ["n3"])
         await fleet.end(one, "stop")
         restarted = await fleet.start(1, is_new=False)
