@@ -88,15 +88,20 @@ class Configurator:
         moved = [source for source in config.sources if places.get(source.name) != source.place]
         key_file = config.cluster.key_file
         readers = {source.name: make.reader_of(source, config.node, self._runner.membership) for source in moved}
-        return Prepared(config, readers, () if key_file is None else tuple(load_key_entries(key_file)))
+        if key_file is None:
+            return Prepared(config, readers, keys=())
+        return Prepared(config, readers, keys=tuple(load_key_entries(key_file)))
 
     async def read_files(self, prepared: Prepared) -> list[str]:
         """Read the VIP files of the sources that stay, and describe what changed. Not every change causes an event."""
         lines: dict[str, str] = {}
 
         async def read(name: str, reader: FileSource) -> None:
-            lines[name] = "its files are still being read"
-            lines[name] = "its files have changed" if await read_again(reader) else ""
+            lines[name] = "its files are still being read"  # this stays if the deadline comes first
+            if await read_again(reader):
+                lines[name] = "its files have changed"
+            else:
+                del lines[name]
 
         staying = {source.name for source in prepared.config.sources} - prepared.readers.keys()
         with trio.move_on_after(_READ_SECONDS):
@@ -104,7 +109,7 @@ class Configurator:
                 for name, reader in self.readers.items():
                     if name in staying and isinstance(reader, FileSource):
                         nursery.start_soon(read, name, reader)
-        return [f"source {name}: {line}" for name, line in sorted(lines.items()) if line]
+        return [f"source {name}: {line}" for name, line in sorted(lines.items())]
 
     def change_keys(self, prepared: Prepared) -> list[str]:
         """Install the cluster's keys, and describe what changed.
@@ -118,14 +123,16 @@ class Configurator:
         before = membership.me.keys
         kept = membership.change_keys([entry.key for entry in prepared.keys], revoked=revoked_in(prepared.keys))
         after = membership.me.keys
-        holding = f"cluster.key_file: holding {', '.join(key.hex() for key in after)}; the first seals"
         warnings = [
             f"cluster.key_file: {key.hex()} is not in it, but is kept while other nodes use it: reload again later, "
             f"or cut them off with: minuteman keys remove {prepared.config.cluster.key_file} {key.hex()} --force"
             for key in kept
         ]
         self.kept_keys = "; ".join(warnings)
-        return [holding] * (after != before) + warnings
+        if after == before:
+            return warnings
+        held = ", ".join(key.hex() for key in after)
+        return [f"cluster.key_file: holding {held}; the first seals", *warnings]
 
     def apply(self, prepared: Prepared) -> None:
         """Apply all but the keys. It neither blocks nor fails. Await :meth:`finish` afterwards."""
@@ -164,7 +171,8 @@ class Configurator:
         """Names that stand for a source which operators write here, and for one which they do not write on another node."""
         if self.config.policy.rules != Policy().rules:
             return  # rules go by the name alone
-        readers, members = operator_sources.readers_of_labels(self._runner.store), self._runner.membership.members()
+        readers = operator_sources.readers_of_labels(self._runner.store)
+        members = self._runner.membership.members()
         for source in self.config.sources:
             if source.name not in readers or not make.is_written(source):
                 continue
@@ -198,13 +206,15 @@ class Configurator:
         unread = {name for name, reader in self.readers.items() if reader.status.last_good_at is None}
         written = {source.name for source in self.config.sources if make.is_written(source)}
         waiting = written & marked & unread
-        labelled = {source.name for source in self.config.sources} - written | waiting
+        trusted = written - waiting
+        labelled = {source.name for source in self.config.sources} - trusted
         await operator_sources.mark_labelled(store, labelled)
-        if marked - labelled or self._unwithdrawn:
+        no_longer_labelled = marked - labelled
+        if no_longer_labelled or self._unwithdrawn:
             await self._runner.wait_published()  # the old claims must go before their source is trusted
             self._unwithdrawn = frozenset()
             self._update_policy()
-        await operator_sources.declare(store, written=written - waiting - {make.PROGRAM}, labelled=labelled)
+        await operator_sources.declare(store, written=trusted - {make.PROGRAM}, labelled=labelled)
         return not waiting
 
     def _labels_changed(self) -> None:

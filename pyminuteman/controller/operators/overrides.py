@@ -26,7 +26,7 @@ from pyminuteman.controller.claims.entries import FAULTS_KEPT, FIELDS_MAX, parse
 from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
 from pyminuteman.membership.records import MSGPACK_CAPS
-from pyminuteman.vips.model import WEIGHT_MAX, Backend, BackendKey
+from pyminuteman.vips.model import WEIGHT_MAX, Backend, BackendKey, canonical_name, check_port
 from pyminuteman.vips.resolution import Adjustments, BackendTarget
 
 DRAIN: Final = "drain/"
@@ -35,6 +35,7 @@ _NAMED: Final = "named/"
 PREFIXES: Final = (DRAIN, WEIGHT, _NAMED)
 _NODE: Final = f"{DRAIN}node/"
 _BACKEND: Final = f"{DRAIN}backend/"
+_VERSION: Final = 1
 _TEXT_MAX: Final = 500
 _VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, and the name of a VIP
 _FORGET_BATCH: Final = 100
@@ -82,7 +83,7 @@ class Overrides:
         keys_of: Callable[[BackendKey], Iterable[BackendKey]] = lambda key: (key,),
     ) -> Adjustments:
         """The overrides as they apply to backends, given the addresses of each node and of each host name."""
-        agents = frozenset(address for node in self.node_drains for address in agents_of(node))
+        agents = frozenset(chain.from_iterable(map(agents_of, self.node_drains)))
         weights = {target: weight for target, (weight, _) in by_address(self.weights, keys_of).items()}
         return Adjustments(drained=frozenset(by_address(self.backend_drains, keys_of)), drained_agents=agents, weights=weights)
 
@@ -92,7 +93,12 @@ def by_address(
 ) -> dict[BackendTarget, T]:
     """Add the present addresses of the overrides by name. One that was given for the address itself wins."""
     targets = sorted(overrides, key=lambda target: target[1])  # so that all nodes choose alike between two names of an address
-    return {(vip, key): overrides[vip, called] for vip, called in targets for key in keys_of(called)} | dict(overrides)
+    found: dict[BackendTarget, T] = {}
+    for vip, called in targets:
+        for key in keys_of(called):
+            found[vip, key] = overrides[vip, called]
+    found.update(overrides)
+    return found
 
 
 def is_weight(name: str) -> bool:
@@ -102,7 +108,10 @@ def is_weight(name: str) -> bool:
 
 def stored_overrides(shared: Callable[[str], Mapping[SharedKey, SharedValue]]) -> Overrides:
     """Read all overrides. ``shared`` gives the store's shared values under a prefix."""
-    return read_overrides({key: value for prefix in PREFIXES for key, value in shared(prefix).items()})
+    values: dict[SharedKey, SharedValue] = {}
+    for prefix in PREFIXES:
+        values.update(shared(prefix))
+    return read_overrides(values)
 
 
 def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
@@ -175,13 +184,17 @@ def _packed(target: OverrideTarget, override: Override, weight: int | None, *, u
     if not isinstance(target, NodeId):
         vip, backend = target
         plain_target = [None if vip is None else plain_key(vip), backend.address, backend.port]
-    fields = [override.by[:_TEXT_MAX], override.at, override.reason[:_TEXT_MAX], weight, plain_target, 1]
-    return packb([*fields, True] if undone else fields)
+    fields = [override.by[:_TEXT_MAX], override.at, override.reason[:_TEXT_MAX], weight, plain_target, _VERSION]
+    if undone:
+        fields.append(True)
+    return packb(fields)
 
 
 def drain_key(target: OverrideTarget) -> SharedKey:
     """The key of a drain."""
-    return SharedKey.register(f"{_NODE}{target}" if isinstance(target, NodeId) else _name(_BACKEND, target))
+    if isinstance(target, NodeId):
+        return SharedKey.register(f"{_NODE}{target}")
+    return SharedKey.register(_name(_BACKEND, target))
 
 
 def _weight_key(target: BackendTarget) -> SharedKey:
@@ -224,18 +237,20 @@ def _target_of(name: str, record: _Record) -> OverrideTarget:
         if name != f"{_NODE}{node}":
             raise ValueError("the node id is not in canonical form")  # or undrain would not find it
         return node
-    if record.target is None or name != _name(WEIGHT if is_weight(name) else _BACKEND, record.target):
+    prefix = WEIGHT if is_weight(name) else _BACKEND
+    if record.target is None or name != _name(prefix, record.target):
         raise ValueError("the value is of another backend")
-    if is_weight(name) and record.weight is None and not record.undone:
+    needs_weight = is_weight(name) and not record.undone
+    if needs_weight and record.weight is None:
         raise ValueError("no weight")
     return record.target
 
 
 def _backend(host: Any, port: Any) -> BackendKey:
-    # Backend validates address, name and port; BackendKey does not.
     if isinstance(host, str) and is_host_name(host):
-        return BackendKey(Backend("192.0.2.1", port, name=host).name, port)
-    return Backend(host, port).key
+        check_port(port)
+        return BackendKey(canonical_name(host), port)
+    return Backend(host, port).key  # Backend validates address and port; BackendKey does not
 
 
 def _read(value: SharedValue) -> _Record:
@@ -245,17 +260,20 @@ def _read(value: SharedValue) -> _Record:
         raise ValueError("too long")
     plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **MSGPACK_CAPS)
     by, at, reason, weight, plain_target, _version, *rest = plain
-    if not isinstance(by, str) or not isinstance(reason, str) or isinstance(at, bool) or not isinstance(at, int | float):
+    has_texts = isinstance(by, str) and isinstance(reason, str)
+    has_time = type(at) in {int, float}  # isinstance would let a bool pass
+    if not (has_texts and has_time):
         raise TypeError("invalid author, reason or time")
     if not 0 <= at < _MAX_TIME:  # also rejects NaN
         raise ValueError("the time is out of range")
-    if weight is not None and (isinstance(weight, bool) or not isinstance(weight, int) or not 0 <= weight <= WEIGHT_MAX):
+    is_valid_weight = type(weight) is int and 0 <= weight <= WEIGHT_MAX
+    if weight is not None and not is_valid_weight:
         raise ValueError("invalid weight")
-    undone = bool(rest) and rest[0] is True  # further fields come from later versions
-    if rest and not isinstance(rest[0], bool | None):
-        raise ValueError("invalid undo flag")
+    undone = rest[0] if rest else None  # further fields come from later versions
+    if not isinstance(undone, bool | None):
+        raise TypeError("invalid undo flag")
     target = None
     if plain_target is not None:
         vip, address, port = plain_target[:3]
         target = (None if vip is None else parse_key(*vip), _backend(address, port))
-    return _Record(Override(by, float(at), reason), weight, target, undone)
+    return _Record(Override(by, float(at), reason), weight, target, bool(undone))

@@ -36,7 +36,10 @@ class LocalNames:
 
     def listed(self, answer: object) -> None:
         """Apply ``/containers/json``."""
-        self._stale.update(self._known, (text(row.get("Id")) for row in rows(answer) if row.get("State") == "running"))
+        self._stale.update(self._known)
+        for row in rows(answer):
+            if row.get("State") == "running":
+                self._stale.add(text(row.get("Id")))
         self._changed.set()
 
     def apply(self, event: Event) -> None:
@@ -51,7 +54,8 @@ class LocalNames:
                 await trio.sleep(_RETRY_SECONDS)
             else:
                 await self._changed.wait()
-            stale, self._stale, self._changed = self._stale, set(), trio.Event()
+            stale, self._stale = self._stale, set()
+            self._changed = trio.Event()
             for container_id in stale:
                 try:
                     self._take(container_id, await inspect(container_id))
@@ -68,27 +72,46 @@ class LocalNames:
         row = table(answer)
         if table(row.get("State")).get("Status") not in {"running", "paused"}:
             return
-        container, names = text(row.get("Name")).removeprefix("/"), set[str]()
-        for network, place in table(table(row.get("NetworkSettings")).get("Networks")).items():
-            if network not in _WITHOUT_NAMES:
-                aliases = table(place).get("Aliases")
-                names.update([container], map(text, aliases if isinstance(aliases, list) else ()))
-        if names:
-            groups = read_labels(container, labels(table(row.get("Config")).get("Labels")), {}).groups
-            own = {dns_name(one.host) for group in groups for one in group.listens if not isinstance(one.host, str)}
-            # A name with a dot is tried as it is before any search domain.
-            searched = {name.lower() for name in names if "." not in name}
-            self._known[container_id] = container, {name for name in searched if _vip_name(name) not in own}
+        container = text(row.get("Name")).removeprefix("/")
+        names = _names_on_networks(container, row.get("NetworkSettings"))
+        if not names:
+            return
+        own = _names_of_own_vips(container, row.get("Config"))
+        # A name with a dot is tried as it is before any search domain.
+        searched = {name.lower() for name in names if "." not in name}
+        self._known[container_id] = container, {name for name in searched if _vip_name(name) not in own}
 
     def collisions(self, vip_names: Container[str]) -> Iterator[str]:
         """Describe each container that has the name of a VIP which its own labels do not ask for."""
-        known = ((name, container) for container, names in self._known.values() for name in names)
-        found = [(name, container) for name, container in known if _vip_name(name) in vip_names]
+        found: list[tuple[str, str]] = []
+        for container, names in self._known.values():
+            found += [(name, container) for name in names if _vip_name(name) in vip_names]
         for name, container in sorted(found):
             yield (
                 f"the VIP {_vip_name(name)} takes the name {name} from the container {container}: clients on that "
                 "container's network reach the VIP instead if they have our dns_search line. Rename the VIP or the service"
             )
+
+
+def _names_on_networks(container: str, network_settings: object) -> set[str]:
+    names = set()
+    networks = table(table(network_settings).get("Networks"))
+    for network in networks.keys() - _WITHOUT_NAMES:
+        names.add(container)
+        aliases = table(networks[network]).get("Aliases")
+        if isinstance(aliases, list):
+            names.update(map(text, aliases))
+    return names
+
+
+def _names_of_own_vips(container: str, config: object) -> set[str]:
+    names = set()
+    its_labels = labels(table(config).get("Labels"))
+    for group in read_labels(container, its_labels, {}).groups:
+        for listen in group.listens:
+            if not isinstance(listen.host, str):  # a string is an address
+                names.add(dns_name(listen.host))
+    return names
 
 
 def _vip_name(short_name: str) -> str:
