@@ -45,12 +45,17 @@ class Found:
     tracked: set[RowKey] = field(default_factory=set)
     """The destinations of which conntrack has given all."""
     presumed: set[RowKey] = field(default_factory=set)
-    """Those of them whose missing connections are taken for checks. The list may still show that one is a client's."""
+    """Those of them whose missing connections are taken for checks or ended ones. The list may still show a client's."""
     has_read_all: bool = False
     """Whether the list of IPVS was read to its end for the others."""
 
     def is_complete(self, row: RowKey) -> bool:
         return self.has_read_all or row in self.tracked
+
+    def is_certain(self, row: RowKey) -> bool:
+        if row in self.presumed:
+            return self.has_read_all
+        return self.is_complete(row)
 
 
 class ConnectionSearch:
@@ -131,7 +136,7 @@ class ConnectionSearch:
                 checked_at[row] = now
             if tracked.is_complete(had_checks=row in checked_at and entries > _EXACT_LINES):
                 found.tracked.add(row)
-                if not tracked.is_complete(had_checks=False):
+                if not tracked.is_complete(had_checks=False, inactive_share=1.0):
                     found.presumed.add(row)
         self._checked_at = checked_at  # replaced, because another thread may be reading it
         return found

@@ -37,11 +37,11 @@ class Tracked:
     counted: Connections | None = None
     """The counters of IPVS after the listing; None if that was cut short."""
 
-    def is_complete(self, *, had_checks: bool) -> bool:
+    def is_complete(self, *, had_checks: bool, inactive_share: float = _INACTIVE_SHARE) -> bool:
         """With ``had_checks``, the active connections that conntrack lacks are taken for checks, which it forgets sooner."""
         if self.counted is None:
             return False
-        if len(self.open) + self.ended < int(_INACTIVE_SHARE * self.counted.inactive + 0.5):
+        if len(self.open) + self.ended < int(inactive_share * self.counted.inactive + 0.5):
             return False
         if had_checks:
             return True

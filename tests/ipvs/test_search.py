@@ -76,8 +76,13 @@ def test_the_list_supplies_what_conntrack_lacks():
 
 @pytest.mark.parametrize(
     ("tracked", "weights"),
-    [(answer(inactive=10, ended=9), [1]), (answer("CLOSE_WAIT", inactive=10, ended=9), [1, 0]), (answer(inactive=1), [1, 0])],
-    ids=["ended", "half closed", "flushed"],
+    [
+        (answer(inactive=10, ended=10), [1]),
+        (answer(inactive=10, ended=9), [1, 0]),
+        (answer("CLOSE_WAIT", inactive=10, ended=9), [1, 0]),
+        (answer(inactive=1), [1, 0]),
+    ],
+    ids=["ended", "one is missing", "half closed", "flushed"],
 )
 def test_only_a_complete_answer_ends_the_drain_of_a_removed_destination(tracked, weights):
     host = BusyHost(tracked, drain=DrainPolicy(60))
@@ -111,3 +116,10 @@ def test_a_scheduler_that_cannot_skip_a_weight_of_0_loses_its_destination_at_onc
     host, cut = BusyHost(answer("ESTABLISHED", active=1)), []
     host.table.converge({replace(WEB, scheduler="dh"): [STAYS]}, on_cut=lambda found, _: cut.extend(found))
     assert (host.table[WEB], len(cut)) == ((STAYS,), 1)
+
+
+@pytest.mark.parametrize(("state", "weights"), [("CLOSE_WAIT", [1, 0]), ("TIME_WAIT", [1])])
+def test_the_list_decides_on_an_inactive_connection_that_conntrack_lacks(state, weights):
+    host = BusyHost(answer(inactive=10, ended=9), others=20_000, drain=DrainPolicy(60))
+    host.connections.append(line(1, state))
+    assert [host.converge(STAYS) for _ in range(3)][-1] == weights
