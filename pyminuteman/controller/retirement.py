@@ -39,7 +39,7 @@ class Retirement:
         alive = {node for node, member in known.items() if member.status is MemberStatus.ALIVE}
         away = {*known, *orphans.absences.known, *self._controller.drained_nodes()} - alive - {self._me}
         # This node may never have met an absent one, and then knows its host only by its backends.
-        silent = orphans.doubted_hosts.keys() & self._controller.states.cuts.hearing.believed
+        silent = orphans.doubted_hosts.keys() & self._controller.steering.decision.cuts.believed
         strangers = {node for address in silent for node in orphans.doubted_hosts[address] if node not in known}
         has_news = orphans.deaths.follow(away, strangers.union(dead), orphans.absences)
         self.long_dead = {node for node in away if self._is_long_dead(node, known.get(node), now)}

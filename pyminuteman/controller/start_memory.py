@@ -12,7 +12,7 @@ from itertools import chain
 from pyminuteman._util.pieces import Pieces
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import GOSSIP_PORT, NodeId
-from pyminuteman.controller.backends.hosts import HostNews
+from pyminuteman.controller.backends.knowledge import HostNews
 from pyminuteman.controller.backends.owners import Owners
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.states import BackendStates

@@ -6,11 +6,12 @@ from dataclasses import replace
 from math import inf
 from random import Random
 
-from pyminuteman.controller.backends.hosts import HostNews
-from pyminuteman.controller.backends.knowledge import Knowledge
+from pyminuteman._util.pieces import at_once
+from pyminuteman.controller.backends.knowledge import ClusterNews, HostNews, Knowledge, LocalNews
 from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.witnesses import Routes
 from pyminuteman.health.results import Result
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
@@ -32,6 +33,10 @@ def key(number: int, port: int = 80) -> BackendKey:
 
 def web(count: int = 4, at: VIPKey = WEB, **settings) -> VIP:
     return VIP(at, tuple(backend(number) for number in range(1, count + 1)), VIPSettings(**settings))
+
+
+def steer(steering, results, now: float, cluster=ClusterNews()) -> None:
+    steering.adopt(at_once(steering.deciding(steering.decision, results, cluster, LocalNews(), now)), now)
 
 
 class Network:
@@ -81,9 +86,11 @@ class Network:
 
 
 class Host(Network):
-    def __init__(self, *vips: VIP) -> None:
+    def __init__(self, *vips: VIP, is_beside_clients=True) -> None:
+        self.source_for = self.gateway_for = lambda _address: None
+        routes = Routes(lambda to: self.source_for(to), lambda to: self.gateway_for(to), is_beside_clients)  # noqa: PLW0108 - tests replace them
         self.table = DesiredTable(own_addresses=[HERE])
-        self.states = BackendStates(self.table, Probes(Random(1)))  # noqa: S311 - seeded
+        self.states = BackendStates(self.table, Probes(Random(1)), routes)  # noqa: S311 - seeded
         super().__init__(self.states.probes)
         self.known = Knowledge()
         self.claim(*vips)
@@ -93,12 +100,15 @@ class Host(Network):
         self.decide()
 
     def decide(self) -> None:
-        self.table.adjust(self.states.decide(self.known, self.now))
-        self.state = self.table.refresh(lambda agent: self.states.hosts.reach.get(agent, Reach.UP))
+        self.states.adopt(at_once(self.states.deciding(self.known, self.states.decision, self.now)), self.now)
+        self.state = self.table.refresh(lambda agent: self.states.decision.hosts.reach.get(agent, Reach.UP))
 
     def knows(self, **knowledge) -> None:
         self.known = replace(self.known, **knowledge)
         self.decide()
+
+    def finds(self, **news) -> None:
+        self.known = replace(self.known, local=replace(self.known.local, **news))
 
     def hears(self, gossip: Gossip, *numbers: int) -> None:
         self.knows(hosts={**self.known.hosts, **{f"10.0.0.{number}": HostNews(gossip, DAEMON_PORT) for number in numbers}})
@@ -116,7 +126,7 @@ class Host(Network):
     def run(self, seconds: float) -> None:
         until = self.now + seconds
         while self.now < until:
-            if self.step(min(until, self.states.again_at)) or self.now >= self.states.again_at:
+            if self.step(min(until, self.states.decision.again_at)) or self.now >= self.states.decision.again_at:
                 self.decide()
 
     def weights(self, at: VIPKey = WEB) -> dict[int, int]:

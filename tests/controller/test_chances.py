@@ -126,9 +126,9 @@ def test_a_server_that_returns_with_its_dead_host_is_used_within_a_second(second
     kernel, (vip,) = full_outage(3)
     returned = vip.backends[0]
     kernel.answers |= {returned.key: SILENT, returned.address: SILENT}
-    kernel.states.hosts.waited_for = frozenset({returned.key})
+    kernel.finds(with_clients=frozenset({returned.key}))
     kernel.run(seconds)
-    assert kernel.states.hosts.dead_without_daemon == {returned.key}
+    assert kernel.states.decision.hosts.dead_without_daemon == {returned.key}
     kernel.chances.review_dead_services()
     assert kernel.refuses((vip.backends[1].address, 80))[0] == "passes"
     del kernel.answers[returned.key], kernel.answers[returned.address]

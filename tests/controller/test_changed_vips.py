@@ -129,7 +129,7 @@ async def outcome(cluster):
         found += [
             {service: {row.address: row.weight for row in rows.destinations} for service, rows in statistics.items()},
             steering.checks(),
-            steering.verdicts.current,
+            steering.decision.checks.of_vips,
             {name: value for name, value in node.runner.store.own().items() if name.startswith(shared_results.PREFIXES)},
         ]
     return found

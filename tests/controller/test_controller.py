@@ -317,7 +317,7 @@ def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
         changed, node.replica.owners.changed = node.replica.owners.changed, set()
         at_once(node.controller.update(Changes(own=frozenset(changed))))
 
-        node.controller.steering.verdicts.failures.clear()  # a fresh node cannot know what an absent one has withdrawn
+        node.controller.steering.decision.checks.failures.clear()  # a fresh node cannot know what an absent one has withdrawn
         fresh = node.controller_of(view := builder())
         at_once(fresh.update(EVERYTHING))
         assert node.look(source) == at_once(fresh.look([source], {}, node.network.now))

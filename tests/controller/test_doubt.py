@@ -87,7 +87,7 @@ def test_timeouts_of_the_default_check_steer_at_once_and_cut_only_when_probes_co
     host.knows(checks={key(1): bad(SILENT, has_passed=True)}, only_connects=lambda _: True)
     assert (host.weights(), host.out()) == ({1: 0, 2: 1}, {1: "unhealthy"})
     host.run(4)
-    assert (host.weights(), host.states.failing) == ({2: 1}, {key(1)})
+    assert (host.weights(), host.states.decision.failing) == ({2: 1}, {key(1)})
 
 
 def test_a_report_of_another_node_cuts_nothing_that_works_from_here() -> None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends.decision import Decision
 from pyminuteman.controller.backends.shared_results import BAD, GOOD, UNHEALTHY, Nodes
-from pyminuteman.controller.backends.verdicts import Verdicts
+from pyminuteman.controller.backends.verdicts import Verdicts, reasons, reports
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.kv.store import Changes, Entry
@@ -42,7 +44,7 @@ def report_key(backend: BackendKey) -> str:
     return f"{UNHEALTHY}{backend}"
 
 
-def decided(*said: tuple[NodeId, str], claimants=(ONE,), live=(TWO, THREE), value: bytes = b"refused") -> Verdicts:
+def decided(*said: tuple[NodeId, str], claimants=(ONE,), live=(TWO, THREE), value: bytes = b"refused"):
     web = VIP(WEB, (at(HERE), at(SIX), at(CONTAINER, "10.0.0.1"), at(DATABASE)))
     table = DesiredTable()
     table.replace(
@@ -50,14 +52,13 @@ def decided(*said: tuple[NodeId, str], claimants=(ONE,), live=(TWO, THREE), valu
     )
     verdicts = Verdicts(table, Store(*said, value=value))
     verdicts.update(Changes(everything=True))
-    verdicts.decide({}, Nodes(addresses=ADDRESSES, live=dict.fromkeys(live, ())), 0.0)
-    return verdicts
+    return at_once(verdicts.deciding({}, Nodes(addresses=ADDRESSES, live=dict.fromkeys(live, ())), Decision(), 0.0))
 
 
 def read(*said: tuple[NodeId, str], **more):
     """The accepted reports, and the faults."""
-    verdicts = decided(*said, **more)
-    return verdicts.reports(), tuple(verdicts.faults)
+    checks = decided(*said, **more)
+    return reports(checks), checks.faults
 
 
 def test_the_host_of_a_backend_is_believed() -> None:
@@ -115,8 +116,8 @@ def test_a_claimants_pass_outweighs_the_backends_host_only_if_that_is_dead(live,
     table.replace([Claim(VIP(API, (at(CONTAINER, "10.0.0.2"),)), node=str(ONE))])
     verdicts = Verdicts(table, Store((TWO, report_key(CONTAINER)), (ONE, f"{GOOD}{CONTAINER}")))
     verdicts.update(Changes(everything=True))
-    verdicts.decide({}, Nodes(addresses=ADDRESSES, live=dict.fromkeys(live, ())), 0.0)
-    assert bool(verdicts.failures) is is_out
+    checks = at_once(verdicts.deciding({}, Nodes(addresses=ADDRESSES, live=dict.fromkeys(live, ())), Decision(), 0.0))
+    assert bool(checks.failures) is is_out
 
 
 def test_a_failure_without_a_reason_is_no_pass() -> None:
@@ -125,7 +126,7 @@ def test_a_failure_without_a_reason_is_no_pass() -> None:
 
 def test_reasons_gives_the_reporting_node_and_text() -> None:
     said = (ONE, f"unhealthy/{HERE}"), (TWO, f"{BAD}{SIX}"), (ONE, "unhealthy/nobody"), (THREE, f"{BAD}{DATABASE}")
-    assert decided(*said, claimants=[TWO], value=b"\xff" * 999).reasons() == {
+    assert reasons(decided(*said, claimants=[TWO], value=b"\xff" * 999), ONE) == {
         HERE: (ONE, "\ufffd" * 200),
         SIX: (TWO, "\ufffd" * 200),
     }
@@ -164,4 +165,4 @@ def test_a_report_names_its_check_if_other_nodes_can_make_it(check, repeated) ->
         report_key(HERE)
     ]
     assert read((ONE, report_key(HERE)), value=value)[0] == {(WEB, HERE): repeated}
-    assert decided((ONE, report_key(HERE)), value=value).reasons() == {HERE: (ONE, "[fd00::1]:80: no")}
+    assert reasons(decided((ONE, report_key(HERE)), value=value), ONE) == {HERE: (ONE, "[fd00::1]:80: no")}

@@ -29,8 +29,9 @@ class Watched(Host):
             self.run(1)
             self.packets += packets_a_second
             if self.watch.follow(self._statistics() if self.watch.needs_counters() else {}, self.now):
+                self.finds(with_clients=self.watch.with_clients)
                 self.decide()
-            if self.states.cuts.dead:
+            if self.states.decision.cuts.dead:
                 return second
         return None
 
@@ -44,7 +45,7 @@ class Watched(Host):
 def test_a_silent_host_is_removed_after_ten_seconds_and_returns_when_it_answers() -> None:
     host = Watched()
     assert 11 <= host.seconds_until_cut() <= 13
-    assert (host.weights(), host.out(), host.states.cuts.dead) == ({2: 1}, {1: "down"}, {key(1)})
+    assert (host.weights(), host.out(), host.states.decision.cuts.dead) == ({2: 1}, {1: "down"}, {key(1)})
     host.open = 0
     for _ in range(30):
         assert host.seconds_until_cut() == 1, "it stays out of the table"
@@ -102,4 +103,4 @@ def test_a_dead_host_whose_backend_has_gone_is_forgotten() -> None:
     host = Watched(FIRST, VIP(VIPKey.udp("11.0.0.1", 80), (FIRST,)))
     assert host.seconds_until_cut()
     host.claim(VIP(WEB, (Backend("10.0.0.2", 80),)))
-    assert (host.states.out_without_daemon(), host.states.probes.hosts, host.states.cuts.dead) == (set(), {}, set())
+    assert (host.states.out_without_daemon(), host.states.probes.hosts, host.states.decision.cuts.dead) == (set(), {}, set())

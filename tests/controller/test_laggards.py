@@ -33,10 +33,12 @@ class Clients(Host):
     def __init__(self, *vips: VIP) -> None:
         super().__init__(*vips)
         self.laggards, self.ports = Laggards(self.states), count(1000)
+        self.finds(is_full=self.laggards.is_full)
 
     def sees(self, *segments: Segment) -> None:
         self.laggards.note(segments, self.now)
         if self.laggards.review(self.now):
+            self.finds(lagging=self.laggards.lagging)
             self.decide()
 
     def wait(self, seconds: float) -> None:
@@ -260,7 +262,7 @@ def test_the_only_backend_that_works_keeps_its_clients_from_the_backup() -> None
     host.fails(REFUSED, 2)
     host.wait(1)
     host.rounds(32, FIN, to=[1])
-    assert (host.out(), host.states.lagging) == ({2: "ejected", 3: "backup"}, {})
+    assert (host.out(), host.laggards.lagging) == ({2: "ejected", 3: "backup"}, {})
 
 
 @pytest.mark.parametrize(
@@ -296,7 +298,7 @@ def test_a_backend_may_be_removed_while_it_lags() -> None:
     host.rounds(3, FIN, to=[4])
     host.claim(web(3))
     host.wait(1)
-    assert (host.out(), host.states.lagging) == ({}, {})
+    assert (host.out(), host.laggards.lagging) == ({}, {})
 
 
 def test_connections_that_were_not_followed_are_no_evidence() -> None:

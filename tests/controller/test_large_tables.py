@@ -86,7 +86,7 @@ def test_a_decision_on_many_failing_backends_pauses_often_and_shows_no_half_resu
     results = {key: replace(health, has_passed=True, failure=Result.REFUSED) for key, health in results.items()}
 
     def shown():
-        return dict(steering.verdicts.failures), steering.states.failing, steering.states.out_without_daemon()
+        return dict(steering.decision.checks.failures), steering.states.decision.failing, steering.states.out_without_daemon()
 
     list(node.controller.look([], results, 100.0))
     before, work, pieces = shown(), node.controller.look([], results, 101.0), []

@@ -8,7 +8,7 @@ from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.shared_results import BAD, GOOD, OF_VIP, OFF, UNHEALTHY, key_of_result
-from pyminuteman.controller.backends.verdicts import HANDOVER_SECONDS
+from pyminuteman.controller.backends.verdicts import HANDOVER_SECONDS, reasons
 from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import encode
 from pyminuteman.health.options import SourceHealthConfig
@@ -105,7 +105,7 @@ def test_a_copy_does_not_count_while_the_claimant_is_there() -> None:
 def test_the_failure_of_a_backend_on_the_host_of_the_stopped_daemon_stays_too() -> None:
     node = left_alone(claimed(on(HERE), on(THERE)) | {f"{UNHEALTHY}{THERE}:8080": b"answered 503"})
     assert node.weights(after=120) == {HERE: 1, THERE: 0}
-    assert node.controller.steering.verdicts.reasons() == {on(THERE).key: (OTHER, "answered 503")}
+    assert reasons(node.controller.steering.decision.checks, node.replica.me) == {on(THERE).key: (OTHER, "answered 503")}
 
 
 def test_a_check_that_this_node_can_repeat_brings_a_recovered_backend_back() -> None:
@@ -140,7 +140,7 @@ def test_a_failure_ends_when_the_daemon_on_the_backends_host_is_back() -> None:
     assert node.weights(after=60) == {HERE: 1, THIRD_HOST: 0}
     see(node, DOWN, third=ALIVE)
     assert node.weights(after=HANDOVER_SECONDS + 1) == {HERE: 1, THIRD_HOST: 1}
-    assert node.controller.steering.verdicts.copies == {}
+    assert node.controller.steering.decision.checks.copies == {}
 
 
 def test_a_failure_goes_with_its_backend() -> None:
@@ -164,7 +164,7 @@ def test_the_failure_of_a_live_claimant_is_not_repeated_beside_an_absent_claim()
     see(node, DOWN, third=ALIVE)
     write(node, THIRD, claimed(ILL) | FAILS)
     assert node.weights(after=60) == {THERE: 1, OUTSIDE: 0}
-    assert node.controller.steering.verdicts.copies == {}
+    assert node.controller.steering.decision.checks.copies == {}
 
 
 def test_a_failure_stays_published_while_its_source_cannot_be_read_after_a_restart() -> None:

@@ -14,6 +14,7 @@ import trio.testing
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.verdicts import reasons
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.commands import Commands
@@ -334,11 +335,12 @@ async def test_only_its_own_host_can_report_a_backend_unhealthy(tmp_path: Path) 
         one.source.push([vip(*backends)])
         weights = {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1, "172.17.0.2:80": 0}
         await until_async(lambda: one.weights() == two.weights() == weights)
-        assert [owner for owner, *_ in one.node.controller.steering.verdicts.faults] == [two.node.membership.me.id]
+        assert [owner for owner, *_ in one.node.controller.steering.decision.checks.faults] == [two.node.membership.me.id]
         await two.node.store.put_own("unhealthy/10.0.0.2:8080", b"refused")
         await until_async(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
         assert one.weights()["10.0.0.1:8080"] == 1
-        assert one.node.controller.steering.verdicts.reasons()[backends[1].key] == (two.node.membership.me.id, "refused")
+        failed = reasons(one.node.controller.steering.decision.checks, one.node.membership.me.id)
+        assert failed[backends[1].key] == (two.node.membership.me.id, "refused")
         times = one.node.change_events.state_times.known()[vip(*backends).key]
         assert times.of(backends[0].key) <= times.of(backends[1].key)
 

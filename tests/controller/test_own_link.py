@@ -7,11 +7,10 @@ from errno import ECONNREFUSED, EHOSTUNREACH, ENETUNREACH
 
 import pytest
 
-from pyminuteman.controller.backends.hosts import HostNews
+from pyminuteman.controller.backends.knowledge import ClusterNews, HostNews
 from pyminuteman.controller.backends.records import Gateway
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.shared_results import OBJECTION
-from pyminuteman.controller.backends.steering import ClusterNews
 from pyminuteman.health.attempts import failed
 from pyminuteman.health.checks import failure_of
 from pyminuteman.health.monitor import Health
@@ -19,7 +18,7 @@ from pyminuteman.health.results import Obstacle, is_answer
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
-from tests.controller.backends import DAEMON_PORT, FAILED, HERE, REFUSED, SILENT, WEB, Host, backend, key, web
+from tests.controller.backends import DAEMON_PORT, FAILED, HERE, REFUSED, SILENT, WEB, Host, backend, key, steer, web
 from tests.controller.test_steering import HTTP, PASSES, Watcher
 
 LOCAL = Backend(HERE, 80, agent=HERE)
@@ -32,7 +31,7 @@ def keeps(host: Host, seconds: float, at: VIPKey = WEB) -> None:
     for _ in range(round(seconds * 10)):
         host.run(0.1)
         assert 1 in host.weights(at)
-        assert not host.states.cuts.dead
+        assert not host.states.decision.cuts.dead
 
 
 def cut_off(*, is_member: bool, at: VIPKey = WEB, **settings) -> Host:
@@ -41,7 +40,7 @@ def cut_off(*, is_member: bool, at: VIPKey = WEB, **settings) -> Host:
     if is_member:
         host.hears(Gossip.UNHEARD, 1)
     else:
-        host.states.hosts.waited_for = frozenset({key(1)})
+        host.finds(with_clients=frozenset({key(1)}))
         host.reports(SILENT, 1)
     return host
 
@@ -69,7 +68,7 @@ def test_new_connections_still_move_and_a_dead_host_is_cut_ten_seconds_after_the
     del host.answers["10.0.0.2"]
     keeps(host, 10)
     host.run(6)
-    assert (host.weights(), host.states.cuts.dead) == ({100: 1}, {key(1)})
+    assert (host.weights(), host.states.decision.cuts.dead) == ({100: 1}, {key(1)})
 
 
 def test_the_survivor_of_two_hosts_switches_to_its_backup_and_moves_udp_flows_but_keeps_associations() -> None:
@@ -87,7 +86,7 @@ def test_the_survivor_of_two_hosts_switches_to_its_backup_and_moves_udp_flows_bu
 def test_a_backend_on_this_host_is_no_witness(sources: tuple[str, str]) -> None:
     host = cut_off(is_member=False)
     del host.answers["10.0.0.2"]
-    host.states.cuts.witnesses.source_for = {"10.0.0.1": sources[0], "10.0.0.2": sources[1]}.get
+    host.source_for = {"10.0.0.1": sources[0], "10.0.0.2": sources[1]}.get
     keeps(host, 30)
 
 
@@ -96,7 +95,7 @@ def test_only_a_few_witnesses_are_probed_and_none_while_a_member_is_heard() -> N
     host.answers["10.0.0.1"] = SILENT
     host.hears(Gossip.UNHEARD, 1)
     host.run(2)
-    assert len(host.states.cuts.witnesses.probed) == 8
+    assert len(host.states._witnesses.probed) == 8
     host.hears(Gossip.ALIVE, 2)
     assert list(host.states.probes.hosts) == ["10.0.0.1"]
 
@@ -154,8 +153,8 @@ def test_a_timeout_cuts_at_once_in_a_cluster_and_with_the_next_check_on_a_single
     member = database()
     cluster = ClusterNews(hosts={"10.0.0.2": HostNews(Gossip.ALIVE, DAEMON_PORT)})
     for health, now in (PASSES, member.now - 5), (failure(member), member.now):
-        member.steering.decide(dict.fromkeys(member.steering.checks(), health), now, cluster)
-    assert member.states.cuts.hearing.believed == {(WEB, key(1))}
+        steer(member.steering, dict.fromkeys(member.steering.checks(), health), now, cluster)
+    assert member.states.decision.cuts.believed == {(WEB, key(1))}
 
 
 def test_a_backend_on_this_host_and_a_report_that_cannot_be_repeated_need_no_witness() -> None:
@@ -167,7 +166,7 @@ def test_a_backend_on_this_host_and_a_report_that_cannot_be_repeated_need_no_wit
 def test_under_dh_a_dead_host_is_spared_although_its_backend_was_never_probed() -> None:
     host = Host(VIP(WEB, (backend(1), LOCAL), VIPSettings(scheduler="dh")))
     host.answers = dict(NOBODY)
-    host.states.hosts.waited_for = frozenset({key(1)})
+    host.finds(with_clients=frozenset({key(1)}))
     host.decide()
     keeps(host, 20)
     assert host.out() == {1: "down"}
@@ -175,8 +174,8 @@ def test_under_dh_a_dead_host_is_spared_although_its_backend_was_never_probed() 
 
 def one_of_two(gateway: Gateway | None, *, source: str = HERE, is_member: bool = True) -> Host:
     host = cut_off(is_member=is_member)
-    host.states.cuts.witnesses.gateway_for = lambda _address: gateway
-    host.states.cuts.witnesses.source_for = lambda _address: source
+    host.gateway_for = lambda _address: gateway
+    host.source_for = lambda _address: source
     return host
 
 
@@ -189,7 +188,7 @@ def test_the_gateway_tells_a_dead_host_from_a_dead_link(gateway: Gateway, is_mem
     survivor = one_of_two(gateway, is_member=is_member)
     keeps(survivor, 10)
     survivor.run(4)
-    assert survivor.states.cuts.dead == {key(1)}
+    assert survivor.states.decision.cuts.dead == {key(1)}
     assert gateway.name not in survivor.states.probes.hosts, "the gateway is left in peace"
 
     alone = one_of_two(gateway, is_member=is_member)
@@ -199,7 +198,7 @@ def test_the_gateway_tells_a_dead_host_from_a_dead_link(gateway: Gateway, is_mem
     del alone.answers[gateway.address]
     keeps(alone, 10)
     alone.run(6)
-    assert alone.states.cuts.dead == {key(1)}
+    assert alone.states.decision.cuts.dead == {key(1)}
 
 
 def test_a_gateway_does_not_speak_for_its_uplink_or_for_a_network_that_has_lost_its_route() -> None:
@@ -210,9 +209,9 @@ def test_a_gateway_does_not_speak_for_its_uplink_or_for_a_network_that_has_lost_
 def test_a_gateway_is_found_when_its_route_returns() -> None:
     host = one_of_two(None)
     keeps(host, 60)
-    host.states.cuts.witnesses.gateway_for = lambda _address: ROUTER
+    host.gateway_for = lambda _address: ROUTER
     host.run(25)
-    assert host.states.cuts.dead == {key(1)}
+    assert host.states.decision.cuts.dead == {key(1)}
 
 
 @pytest.mark.parametrize(
@@ -254,17 +253,17 @@ def test_only_the_refusal_of_the_backends_host_is_an_answer(code: int, expected:
 @pytest.mark.parametrize(("result", "found_again_after"), [(SILENT, 4), (REFUSED, 1)])
 def test_a_failure_found_without_members_is_told_once_it_is_found_again_beside_them(result, found_again_after: float) -> None:
     host = database()
-    host.states.cuts.witnesses.gateway_for = lambda _address: ROUTER
+    host.gateway_for = lambda _address: ROUTER
 
     def decide(gossip: Gossip, health: Health) -> None:
         host.results[1] = health
         cluster = ClusterNews(hosts={"10.0.0.9": HostNews(gossip, DAEMON_PORT)})
-        host.steering.decide(dict.fromkeys(host.steering.checks(), health), host.now, cluster)
+        steer(host.steering, dict.fromkeys(host.steering.checks(), health), host.now, cluster)
 
     host.decide = lambda: decide(Gossip.UNHEARD, failure(host, result))
     host.decide()
     host.run(5)
-    assert (host.states.cuts.hearing.believed, shared(host)) == ({(WEB, key(1))}, [])
+    assert (host.states.decision.cuts.believed, shared(host)) == ({(WEB, key(1))}, [])
     stale = failure(host, result)
     decide(Gossip.ALIVE, stale)
     host.now += found_again_after

@@ -13,7 +13,9 @@ import trio
 from pyminuteman._util.packing import packb
 from pyminuteman.api.views import status_view
 from pyminuteman.controller.backends import owners
+from pyminuteman.controller.backends.decision import HostDecision
 from pyminuteman.controller.backends.hosts import HostStates
+from pyminuteman.controller.backends.knowledge import Knowledge, LocalNews
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.operators.drain_reports import knows_lists, report_key
@@ -201,7 +203,6 @@ async def test_the_status_says_how_to_use_the_servers_of_a_host_that_has_left() 
 
 
 def test_a_watched_host_is_probed_without_a_backend_and_gets_no_grade() -> None:
-    hosts = HostStates(DesiredTable(), Probes(Random(0)))  # noqa: S311 - of a test
-    hosts.watched = {SECOND: 61420}
-    hosts.decide({}, 0.0)
+    states = HostStates(DesiredTable(), Probes(Random(0)))  # noqa: S311 - of a test
+    hosts = states.decide(Knowledge(local=LocalNews(watched={SECOND: 61420})), HostDecision(), 0.0)
     assert (list(hosts.probed), hosts.reach) == ([SECOND], {})

@@ -217,9 +217,9 @@ def test_a_host_whose_daemon_has_died_keeps_serving_after_one_probe() -> None:
     assert host.out() == {}
     host.run(50)
     assert {probe.endpoint for _, probe in host.probed} == {key(1, DAEMON_PORT)}
-    assert host.states.hosts.unattended == set()
+    assert host.states.decision.hosts.unattended == set()
     host.run(15)
-    assert host.states.hosts.unattended == {"10.0.0.1"}
+    assert host.states.decision.hosts.unattended == {"10.0.0.1"}
 
 
 def test_a_host_whose_gossip_is_blocked_is_found_by_one_of_its_backends() -> None:
@@ -227,7 +227,7 @@ def test_a_host_whose_gossip_is_blocked_is_found_by_one_of_its_backends() -> Non
     host.answers |= {key(1, DAEMON_PORT): SILENT, key(1, 80): SILENT}
     host.hears(Gossip.SUSPECTED, 1)
     host.run(2)
-    assert host.states.hosts.reach == {}
+    assert host.states.decision.hosts.reach == {}
 
 
 @pytest.mark.parametrize("gossip", [Gossip.SUSPECTED, Gossip.UNHEARD])
@@ -239,15 +239,15 @@ def test_a_silent_host_loses_its_weight_then_its_rows_and_each_backend_returns_b
     host.run(0.41)
     assert host.weights()[1] == 0
     host.run(9.9)
-    assert (host.weights()[1], host.states.cuts.dead) == (0, set())
+    assert (host.weights()[1], host.states.decision.cuts.dead) == (0, set())
     host.run(1.5)
-    assert (host.weights(), host.states.cuts.dead) == ({2: 1}, {key(1, 80), key(1, 81)})
+    assert (host.weights(), host.states.decision.cuts.dead) == ({2: 1}, {key(1, 80), key(1, 81)})
     host.answers = {key(1, 81): REFUSED}
     host.hears(Gossip.ALIVE, 1)
     assert [one.reason for one in host.state.exclusions] == [Reason.WAITING] * 2
     host.run(0.01)
     assert [(one.backend.port, one.reason) for one in host.state.exclusions] == [(81, Reason.EJECTED)]
-    assert (host.states.cuts.dead, host.states.probes.hosts, host.states.ejections_total) == (set(), {}, 0)
+    assert (host.states.decision.cuts.dead, host.states.probes.hosts, host.states.ejections_total) == (set(), {}, 0)
 
 
 def test_a_pause_of_this_process_makes_no_host_dead() -> None:
@@ -267,16 +267,16 @@ def test_backends_that_a_source_has_dropped_meanwhile_are_dead_with_their_host()
     host.run(3)
     host.claim(web(3))
     host.run(9)
-    assert host.states.cuts.dead == {key(4)}
+    assert host.states.decision.cuts.dead == {key(4)}
     host.run(30)
-    assert (host.states.cuts.dead, host.states.probes.hosts) == (set(), {})
+    assert (host.states.decision.cuts.dead, host.states.probes.hosts) == (set(), {})
 
 
 def test_a_host_that_has_left_is_out_and_not_probed() -> None:
     host = Host(web())
     host.hears(Gossip.LEFT, 1)
     host.run(20)
-    assert (host.out(), host.probed, host.states.cuts.dead) == ({1: "left"}, [], set())
+    assert (host.out(), host.probed, host.states.decision.cuts.dead) == ({1: "left"}, [], set())
 
 
 @pytest.mark.parametrize(("protocol", "held"), [(Protocol.UDP, {2: 1}), (Protocol.SCTP, {1: 0, 2: 1})])
@@ -315,7 +315,7 @@ def test_after_a_reboot_the_sources_http_check_must_pass_until_the_daemon_there_
 def test_a_refusal_or_a_bad_status_counts_without_an_earlier_answer(failure) -> None:
     host = Host(web())
     host.knows(checks={key(1): bad(failure), key(9): bad(failure)})
-    assert (host.out(), host.states.failing) == ({1: "unhealthy"}, {key(1), key(9)})
+    assert (host.out(), host.states.decision.failing) == ({1: "unhealthy"}, {key(1), key(9)})
 
 
 def test_a_backend_that_refuses_our_check_is_no_better_than_one_that_refuses_our_probe() -> None:
@@ -329,12 +329,12 @@ def test_a_backend_that_refuses_our_check_is_no_better_than_one_that_refuses_our
 def test_a_check_that_has_always_been_silent_counts_once_a_sibling_answers() -> None:
     host = Host(web(2))
     host.knows(checks={key(1): bad(SILENT), key(2): bad(SILENT)})
-    assert host.states.failing == set()
+    assert host.states.decision.failing == set()
     host.knows(checks={key(1): bad(SILENT), key(2): good()})
-    assert host.states.failing == {key(1)}
+    assert host.states.decision.failing == {key(1)}
     host.knows(checks={key(1): bad(SILENT)})
     host.run(0.1)
-    assert (host.states.failing, len(host.times(key(2)))) == ({key(1)}, 1)
+    assert (host.states.decision.failing, len(host.times(key(2)))) == ({key(1)}, 1)
 
 
 def test_a_routed_backend_may_listen_on_the_vip_alone() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.check_targets import ListedVIPs
+from pyminuteman.controller.backends.knowledge import ClusterNews, LocalNews
 from pyminuteman.controller.backends.running_checks import Guards
 from pyminuteman.controller.backends.steering import Steering, weights_in
 from pyminuteman.health.checks import CommandCheck
@@ -20,7 +21,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.resolution import Reach
-from tests.controller.backends import FAILED, HERE, SILENT, WEB, Host, backend, key, web
+from tests.controller.backends import FAILED, HERE, SILENT, WEB, Host, backend, key, steer, web
 
 UNDECIDED = Health(healthy=True, confirmed=False, since=0)
 PASSES = Health(healthy=True, confirmed=True, since=0, has_passed=True)
@@ -40,12 +41,10 @@ class Watcher(Host):
     def __init__(self, *vips: VIP, default="syn", kernel=None, is_beside_clients=True) -> None:
         self.results, self.health, self.steering = {}, SourceHealthConfig(check=default), None
         self._found = {} if kernel is None else {ServiceKey.tcp("11.0.0.1", 80): {key(n): w for n, w in kernel.items()}}
-        self._is_beside_clients = is_beside_clients
-        super().__init__(*vips)
+        super().__init__(*vips, is_beside_clients=is_beside_clients)
 
     def claim(self, *vips: VIP) -> None:
         self.steering = self.steering or Steering(self.states, guards=Guards)
-        self.states.shares_paths_of_clients = self._is_beside_clients
         self.table.replace(map(Claim, vips))
         at_once(self.steering.follow([ListedVIPs("file", self.health, vips)], self.health))
         if self._found:
@@ -56,7 +55,7 @@ class Watcher(Host):
     def decide(self) -> None:
         checks = self.steering.checks()
         results = {one: self.results.get(number_of(target.check), UNDECIDED) for one, target in checks.items()}
-        self.steering.decide(results, self.now)
+        steer(self.steering, results, self.now)
         self.state = self.table.refresh(lambda _host: Reach.UP)
 
     def checked(self, results) -> None:
@@ -197,3 +196,20 @@ def test_only_a_check_that_connects_and_passes_measures_a_round_trip(default, me
 def test_a_pass_outlasts_an_objection_only_if_the_backend_was_in_use_and_its_rise_is_long(rise, weight, is_kept) -> None:
     host = Watcher(web(1, check=replace(HTTP, rise=rise), when_all_fail="refuse"), kernel={1: weight})
     assert host.steering._keeps_pass((WEB, key(1))) is is_kept
+
+
+def test_a_decision_has_no_effect_until_it_is_adopted_and_leaves_the_previous_one_as_it_was() -> None:
+    host = Watcher(web(2, check=HTTP))
+    host.checked({1: PASSES, 2: PASSES})
+    steering, previous = host.steering, host.steering.decision
+    shown = repr(previous), steering.outline()
+    results = {one: FAILS if number_of(target.check) == 1 else PASSES for one, target in steering.checks().items()}
+
+    decision = at_once(steering.deciding(previous, results, ClusterNews(), LocalNews(), host.now))
+    assert decision.adjustments.unhealthy == {(WEB, key(1))}
+    assert (repr(steering.decision), steering.outline()) == shown
+    assert not list(host.table.refresh(lambda _host: Reach.UP).exclusions)
+
+    steering.adopt(decision, host.now)
+    assert [one.backend for one in host.table.refresh(lambda _host: Reach.UP).exclusions] == [key(1)]
+    assert repr(previous) == shown[0]

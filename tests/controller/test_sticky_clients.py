@@ -84,6 +84,6 @@ def test_nobody_moves_to_a_backend_that_is_silent_too(settings: dict, are_member
 )
 def test_samples_never_pass_over_more_than_half_of_the_weight(at, weights, lagging, out) -> None:
     host = Host(VIP(at, tuple(replace(backend(number), weight=weight) for number, weight in enumerate(weights, 1))))
-    host.states.lagging = {(at, key(number)): Lag.PASSED_OVER for number in lagging}
+    host.finds(lagging={(at, key(number)): Lag.PASSED_OVER for number in lagging})
     host.decide()
     assert list(host.out(at)) == out

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.controller.backends.hosts import HostNews
-from pyminuteman.controller.backends.knowledge import Knowledge
+from pyminuteman._util.pieces import at_once
+from pyminuteman.controller.backends.knowledge import HostNews, Knowledge
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.choice import Trouble
@@ -52,4 +52,6 @@ def test_grading_all_backends_again_gives_the_same_decision(seed):
             cluster.probe(0.25, silent)
         thorough._suspects._inputs = None
         now = clusters[0].node.network.now
-        assert usual.decide(known, now) == thorough.decide(known, now)
+        for states in (usual, thorough):
+            states.adopt(at_once(states.deciding(known, states.decision, now)), now)
+        assert usual.decision.adjustments == thorough.decision.adjustments

@@ -12,6 +12,7 @@ from pyminuteman._util.pieces import at_once
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
+from pyminuteman.controller.backends.decision import Decision
 from pyminuteman.controller.backends.reachability import hosts_with_tags
 from pyminuteman.controller.backends.shared_results import OBJECTION, Nodes, VIPVerdict, key_of_result
 from pyminuteman.controller.backends.verdicts import Verdicts
@@ -30,6 +31,7 @@ from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from tests.controller import backends
+from tests.controller.backends import steer
 from tests.controller.test_check_targets import OWN, listed, runner, targets
 from tests.controller.test_controller import THERE, Node
 from tests.controller.test_health_reports import Store
@@ -117,7 +119,14 @@ class Judge:
         self.store = Store()
         self.store.me = ME
         self.verdicts = Verdicts(self.table, self.store)
+        self.decision = Decision()
         self.claim(**settings)
+
+    def weigh(self, own, nodes, now):
+        self.decision = Decision(checks=at_once(self.verdicts.deciding(own, nodes, self.decision, now)))
+
+    def entries(self, own, undescribed):
+        return self.verdicts.entries_of_vips(self.decision, own, undescribed, lambda _pair: False)
 
     def claim(self, check=CHECK, **settings):
         vip = VIP(PRIMARY, (DB,), VIPSettings(check=check, **settings))
@@ -125,7 +134,7 @@ class Judge:
         self.table.replace([*(Claim(vip, node=str(node)) for node in (ME, A, B)), *others])
 
     def hear(self, said):
-        written = [(node, self.verdicts.entries_of_vips({PAIR: health}, ())) for node, health in said.items()]
+        written = [(node, self.entries({PAIR: health}, ())) for node, health in said.items()]
         self.read([("verdict/x/y", A, b""), *((*one, node, *one.values()) for node, one in written)])
 
     def read(self, entries):
@@ -134,9 +143,9 @@ class Judge:
 
     def decide(self, said, live=(A, B, STRANGER), own=None, address="10.0.0.2"):
         self.hear(said)
-        self.verdicts.decide({PAIR: own} if own else {}, Nodes(live=dict.fromkeys(live, (address,))), 0.0)
-        assert self.verdicts.current.keys() == {PAIR}
-        return self.verdicts.current[PAIR].verdict
+        self.weigh({PAIR: own} if own else {}, Nodes(live=dict.fromkeys(live, (address,))), 0.0)
+        assert self.decision.checks.of_vips.keys() == {PAIR}
+        return self.decision.checks.of_vips[PAIR].verdict
 
 
 @pytest.mark.parametrize(
@@ -160,26 +169,26 @@ def test_whose_verdict_counts(said, more, verdict):
 def test_each_backend_of_a_vip_has_a_verdict_of_its_own():
     judge, other = Judge(), Backend("10.0.0.6", 80)
     judge.table.replace([Claim(VIP(PRIMARY, (DB, other), VIPSettings(check=CHECK)), node=str(A))])
-    entries = judge.verdicts.entries_of_vips({PAIR: FAILS, (PRIMARY, other.key): PASSES}, ())
+    entries = judge.entries({PAIR: FAILS, (PRIMARY, other.key): PASSES}, ())
     judge.read([(key, A, value) for key, value in entries.items()])
-    judge.verdicts.decide({}, Nodes(live={A: ()}), 0.0)
-    assert {pair[1]: found.verdict for pair, found in judge.verdicts.current.items()} == {DB.key: BAD, other.key: GOOD}
+    judge.weigh({}, Nodes(live={A: ()}), 0.0)
+    assert {pair[1]: found.verdict for pair, found in judge.decision.checks.of_vips.items()} == {DB.key: BAD, other.key: GOOD}
 
 
 def test_the_stale_verdict_of_a_dead_claimant_does_not_return_while_the_other_restarts():
     judge, said = Judge(), {A: PASSES, B: FAILS}
     assert [judge.decide(said, live=[B]), judge.decide(said, live=[]), judge.decide({}, live=[])] == [BAD, BAD, BAD]
-    assert judge.verdicts.current[PAIR] == VIPVerdict(BAD, "503", B)
+    assert judge.decision.checks.of_vips[PAIR] == VIPVerdict(BAD, "503", B)
     judge.claim(HealthCheck(""))
     assert judge.decide({}) is UNKNOWN, "the check is switched off"
 
 
 def test_a_backend_is_awaited_until_its_check_has_a_verdict():
     judge = Judge()
-    assert (judge.decide({}), judge.verdicts.awaited) == (UNKNOWN, {PAIR})
-    assert (judge.decide({A: FAILS}), judge.verdicts.awaited) == (BAD, set())
+    assert (judge.decide({}), judge.decision.checks.pending) == (UNKNOWN, {PAIR})
+    assert (judge.decide({A: FAILS}), judge.decision.checks.pending) == (BAD, set())
     judge.claim(HealthCheck(""))
-    assert (judge.decide({}), judge.verdicts.awaited) == (UNKNOWN, set())
+    assert (judge.decide({}), judge.decision.checks.pending) == (UNKNOWN, set())
 
 
 @pytest.mark.parametrize(("kernel", "weight"), [({DB.key: 1}, 1), ({DB.key: 0}, 0)])
@@ -195,21 +204,21 @@ def test_only_known_verdicts_of_an_absent_nodes_vip_are_repeated():
     claim = Claim(VIP(PRIMARY, (DB, unchecked), VIPSettings(check=CHECK)), node=str(A), is_orphan=True)
     judge.table.replace([claim])
     judge.hear({STRANGER: FAILS})
-    judge.verdicts.decide({}, Nodes(copiers={PRIMARY: {ME}}), 0.0)
-    assert judge.verdicts.copies == {}, "that node does not publish the claim"
+    judge.weigh({}, Nodes(copiers={PRIMARY: {ME}}), 0.0)
+    assert judge.decision.checks.copies == {}, "that node does not publish the claim"
     nodes = Nodes(copiers={PRIMARY: {ME, STRANGER}})
-    judge.verdicts.decide({}, nodes, 0.0)
-    assert list(judge.verdicts.copies.values()) == [b"503"]
+    judge.weigh({}, nodes, 0.0)
+    assert list(judge.decision.checks.copies.values()) == [b"503"]
     judge.table.replace([replace(claim, is_orphan=False)])
-    judge.verdicts.decide({}, nodes, 0.0)
-    assert judge.verdicts.copies == {}, "its node is back"
+    judge.weigh({}, nodes, 0.0)
+    assert judge.decision.checks.copies == {}, "its node is back"
 
 
 def test_checking_is_left_to_the_backends_own_host():
     for own_address, live, delegated in (("10.0.0.1", [A], {PAIR}), ("10.0.0.1", [], set()), (DB.agent, [A], set())):
         judge = Judge(own_address)
         judge.decide({A: PASSES}, live=live, address=DB.agent)
-        assert judge.verdicts.delegated == delegated
+        assert judge.decision.checks.delegated == delegated
 
 
 def objection_of(node):
@@ -222,16 +231,16 @@ def result_of(node, value=b""):
 
 def verdict_after(judge, *entries, live=(A, B), own=None, now=0.0):
     judge.read(entries)
-    judge.verdicts.decide({PAIR: own} if own else {}, Nodes(live=dict.fromkeys(live, (DB.agent,))), now)
-    return judge.verdicts.current[PAIR].verdict
+    judge.weigh({PAIR: own} if own else {}, Nodes(live=dict.fromkeys(live, (DB.agent,))), now)
+    return judge.decision.checks.of_vips[PAIR].verdict
 
 
 def test_an_objection_of_a_live_claimant_keeps_a_backend_out_and_takes_none_out():
     disputed = result_of(A), result_of(B, b"silent"), objection_of(B)
     judge = Judge()
     assert [verdict_after(judge, *disputed, live=live) for live in ([B], [A, B], [A], [A, B])] == [BAD, BAD, GOOD, GOOD]
-    assert judge.verdicts.objected == {PAIR}, "it would wait if it took no connections"
-    assert (verdict_after(judge, *disputed, own=PASSES), judge.verdicts.objected) == (GOOD, set())
+    assert judge.decision.checks.objected == {PAIR}, "it would wait if it took no connections"
+    assert (verdict_after(judge, *disputed, own=PASSES), judge.decision.checks.objected) == (GOOD, set())
     assert verdict_after(judge, result_of(A, b"503")) is BAD
     assert verdict_after(judge, result_of(A), objection_of(STRANGER), live=[A, STRANGER]) is GOOD
 
@@ -239,31 +248,31 @@ def test_an_objection_of_a_live_claimant_keeps_a_backend_out_and_takes_none_out(
 def test_a_node_that_objects_to_the_pass_of_the_backends_host_goes_on_checking_also_after_its_own_restart():
     judge = Judge()
     verdict_after(judge, result_of(A), objection_of(ME))
-    assert (judge.verdicts.delegated, judge.verdicts.again_at) == (set(), 1.0)
-    assert key_of_result(PAIR, OBJECTION) in judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ())
-    assert judge.verdicts.entries_of_vips({}, {PRIMARY}) == {}, "without its source, it could never lift the objection"
+    assert (judge.decision.checks.delegated, judge.decision.checks.again_at) == (set(), 1.0)
+    assert key_of_result(PAIR, OBJECTION) in judge.entries({PAIR: UNDECIDED}, ())
+    assert judge.entries({}, {PRIMARY}) == {}, "without its source, it could never lift the objection"
     verdict_after(judge, result_of(A, b"503"), objection_of(ME), own=FAILS, now=1.0)
-    assert judge.verdicts.delegated == set(), "other nodes may not have heard of that failure yet"
+    assert judge.decision.checks.delegated == set(), "other nodes may not have heard of that failure yet"
     verdict_after(judge, result_of(A, b"503"), objection_of(ME), own=FAILS, now=6.0)
-    assert judge.verdicts.delegated == {PAIR}
+    assert judge.decision.checks.delegated == {PAIR}
 
 
 @pytest.mark.parametrize(("stored", "stays"), [(b"", False), (b"503", True)])
 def test_a_stored_pass_is_withdrawn_when_another_node_objects(stored, stays):
     judge = Judge()
     verdict_after(judge, result_of(ME, stored), own=UNDECIDED)
-    assert judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ()) == {key_of_result(PAIR): stored}
+    assert judge.entries({PAIR: UNDECIDED}, ()) == {key_of_result(PAIR): stored}
     verdict_after(judge, result_of(ME, stored), objection_of(B), own=UNDECIDED)
-    assert bool(judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ())) is stays
+    assert bool(judge.entries({PAIR: UNDECIDED}, ())) is stays
 
 
 def test_our_verdict_stays_published_until_the_check_decides_or_ends():
     judge = Judge()
-    failed = judge.verdicts.entries_of_vips({PAIR: FAILS}, ())
-    assert judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ()) == {}
+    failed = judge.entries({PAIR: FAILS}, ())
+    assert judge.entries({PAIR: UNDECIDED}, ()) == {}
     judge.decide({ME: FAILS})
-    assert judge.verdicts.entries_of_vips({PAIR: UNDECIDED}, ()) == judge.verdicts.entries_of_vips({}, {PRIMARY}) == failed
-    assert judge.verdicts.entries_of_vips({}, ()) == {}
+    assert judge.entries({PAIR: UNDECIDED}, ()) == judge.entries({}, {PRIMARY}) == failed
+    assert judge.entries({}, ()) == {}
 
 
 def test_a_backend_that_passes_again_is_probed_at_once_and_reports_on_it_do_not_count():
@@ -325,10 +334,11 @@ def test_a_node_checks_what_the_policy_accepts_and_the_backends_own_host_does_no
     before = steering.outline()
     results = dict.fromkeys(steering.checks(), replace(FAILS, failure=Result.FAILED))
     assert [target.check.address for target in results] == [THERE]
-    steering.decide(results, 0.0)
+    steer(steering, results, 0.0)
     pair = PRIMARY, there.key
     assert steering.entries(results) == {key_of_result(pair): b"503", key_of_result(pair, OBJECTION): b""}
-    steering.verdicts.delegated = frozenset({(PRIMARY, there.key)})
+    checks = replace(steering.decision.checks, delegated=frozenset({pair}))
+    steering.adopt(replace(steering.decision, checks=checks), 0.0)
     assert (steering.checks(), steering.outline() != before) == ({}, True)
 
 

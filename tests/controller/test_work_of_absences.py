@@ -224,7 +224,7 @@ def test_a_change_searches_no_other_vip_whose_clients_have_met_a_dead_host():
     long_after_deaths(cluster, [95], have_leases_ended=False)
     states.usable = lambda vip, _family: pytest.fail(f"it has searched {vip.key}")
     cost_of_an_addition(cluster)
-    assert len(states.ejected) == len(VIPS)
+    assert len(states.decision.ejected) == len(VIPS)
 
 
 def test_a_backend_that_has_died_with_its_host_returns_with_it():
@@ -311,10 +311,10 @@ def test_a_review_that_is_left_out_would_have_changed_nothing(seed):
 
 
 def hosts_of(cluster: Cluster):
-    hosts = cluster.node.controller.states.hosts
+    hosts = cluster.node.controller.states.decision.hosts
     probed = {address: (probes.daemon, probes.backends, probes.verdict) for address, probes in hosts.probed.items()}
-    cuts = cluster.node.controller.states.cuts
-    believed = cuts.dead, cuts.spared, cuts.hearing.believed, cuts.hearing.told, cuts.hearing.again_at
+    cuts = cluster.node.controller.states.decision.cuts
+    believed = cuts.dead, cuts.spared, cuts.believed, cuts.told, cuts.again_at
     return hosts.reach, hosts.silent, hosts.away, hosts.returned, set(hosts.graded), hosts.dead, probed, believed
 
 
@@ -326,7 +326,7 @@ def test_a_decision_on_hosts_that_is_left_out_would_have_changed_nothing(seed):
         silent = usual.dead - {rng.randrange(30)}  # at times, a host answers without its daemon
         usual.probe(after, silent)
         thorough.probe(after, silent)
-        hosts = thorough.node.controller.states.hosts
+        hosts = thorough.node.controller.states._host_states
         hosts._inputs = None
         hosts._changed.update(map(address_of, range(6)))
         assert usual.look().services == thorough.look().services

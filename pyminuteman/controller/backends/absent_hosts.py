@@ -27,9 +27,10 @@ _MOVED_SECONDS: Final = 3.0
 
 
 class AbsentHosts:
-    """One node's view of these hosts."""
+    """One node's view of these hosts. ``watched`` has the addresses to probe, each with a port."""
 
     def __init__(self, states: BackendStates, owners: Owners) -> None:
+        self.watched: dict[str, int] = {}
         self._states = states
         self._owners = owners
         self._interrupted: set[str] = set()
@@ -43,19 +44,19 @@ class AbsentHosts:
             listed = self._owners.in_use(record.id)
             if listed or record.id in awaited:
                 watched |= dict.fromkeys((*addresses_of(record), *listed), record.endpoint.port)
-        hosts = self._states.hosts
+        hosts = self._states.decision.hosts
         self._interrupted.update(address for address, probes in hosts.probed.items() if probes.verdict is Verdict.BAD)
         self._interrupted.intersection_update(watched)
-        before, hosts.watched = hosts.watched, watched
+        before, self.watched = self.watched, watched
         return watched != before
 
     def is_dead(self, record: Record) -> bool:
         """Whether a host's silence has lasted or was announced, and this host's own link is not the cause."""
-        return self._states.cuts.hearing.believed.issuperset(addresses_of(record))
+        return self._states.decision.cuts.believed.issuperset(addresses_of(record))
 
     def moved(self, member: Member, drained: Container[NodeId]) -> Iterator[str]:
         """The listed addresses that a member's host has lost."""
-        record, probed = member.record, self._states.hosts.probed
+        record, probed = member.record, self._states.decision.hosts.probed
         own = probed.get(record.endpoint.address)
         if own is None or own.verdict is not Verdict.BAD or not self.is_dead(record):
             return

@@ -5,24 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Generic, TypeVar
 
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIPKey
 
 K = TypeVar("K")
 V = TypeVar("V")
-
-
-class ChangedVIPs:
-    """Tells one reader which VIPs of a table have changed."""
-
-    def __init__(self, table: DesiredTable) -> None:
-        self._changed = table.watch()
-
-    def take(self) -> set[VIPKey]:
-        """The VIPs whose backends, settings or claims are not those of the last call."""
-        changed = self._changed.copy()
-        self._changed.clear()
-        return changed
 
 
 class ByVIP(Generic[K, V]):

@@ -198,7 +198,7 @@ class Chances:
         """Note a connection that was waiting for a backend when that was taken out, now that its conntrack entry is deleted."""
         if service in self.services:
             self.nudges.add(attempt, (self.services[service],), now)
-            if any(backend.agent in self._states.hosts.reach for _, backend in self._backends_at(attempt.server)):
+            if any(backend.agent in self._states.decision.hosts.reach for _, backend in self._backends_at(attempt.server)):
                 self._call_the_roll(self.services[service], attempt, now)
         if attempt.server not in self._earlier(attempt, now):  # one that an ICMP error has refused is counted already
             self._retry(attempt, now)

@@ -4,41 +4,56 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from pyminuteman.controller.backends.hosts import HostNews
-from pyminuteman.controller.backends.shared_results import Pair, VIPVerdict
+from pyminuteman.controller.backends.comparison import Lag
+from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.backends.shared_results import Nodes, Pair, VIPVerdict
 from pyminuteman.health.monitor import Health
 from pyminuteman.vips.choice import Trouble
-from pyminuteman.vips.model import Backend, BackendKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey
 from pyminuteman.vips.resolution import Adjustments, BackendTarget
+
+
+class HostNews(NamedTuple):
+    """What is said of a host, and the port of its daemon."""
+
+    gossip: Gossip
+    port: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalNews:
+    """What other tasks of this host have found."""
+
+    lagging: Mapping[Pair, Lag] = field(default_factory=dict)  # the backends that serve worse than their siblings
+    is_full: Callable[[VIP, Backend, float], bool] = lambda _vip, _backend, _now: False  # whether connections queue up there
+    with_clients: frozenset[BackendKey] = frozenset()  # the backends without a daemon that are out, and have connections
+    watched: Mapping[str, int] = field(default_factory=dict)  # further addresses to probe, with ports; they get no grade
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterNews:
+    """What a node knows through its cluster. The defaults are for a host without one."""
+
+    hosts: Mapping[str, HostNews] = field(default_factory=dict)  # what the membership says, by address
+    nodes: Nodes = field(default_factory=Nodes)  # who may publish the results of checks
+    operator: Adjustments = field(default_factory=Adjustments)  # drains and weights
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Knowledge:
-    """The inputs of a decision, besides this host's probes.
-
-    Attributes:
-        hosts: What the membership says, by address.
-        checks: The results of this node's default checks.
-        only_connects: Whether a backend's default check only opens a connection, as a probe does.
-        has_verdict: Whether this node has published a verdict on a backend, perhaps before a restart.
-        reports: The backends that nodes report, each with the check that could refute it: see ``BackendProbes.reported``.
-        path_of: The path of the HTTP check that this node's sources give a backend; empty for none.
-        operator: Drains and weights.
-        of_vips: The verdicts of checks that belong to one VIP. For these backends, ``checks`` and ``reports`` do not count.
-        own_checks: This node's results of those checks.
-        runs_command: Whether this node's check of a backend is a command.
-        unadmitted: The backends that wait for the first result of their check.
-    """
+    """What hosts, grades and cuts are decided from, besides this host's probes."""
 
     hosts: Mapping[str, HostNews] = field(default_factory=dict)
-    checks: Mapping[BackendKey, Health] = field(default_factory=dict)
-    only_connects: Callable[[BackendKey], bool] = lambda _backend: False
-    has_verdict: Callable[[BackendKey], bool] = lambda _backend: False
-    reports: Mapping[BackendTarget, str | None] = field(default_factory=dict)
-    path_of: Callable[[Backend], str] = lambda _backend: ""
     operator: Adjustments = field(default_factory=Adjustments)
-    of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)
-    own_checks: Mapping[Pair, Health] = field(default_factory=dict)
-    runs_command: Callable[[Pair], bool] = lambda _pair: False
-    unadmitted: Mapping[Pair, Trouble] = field(default_factory=dict)
+    local: LocalNews = field(default_factory=LocalNews)
+    checks: Mapping[BackendKey, Health] = field(default_factory=dict)  # the results of this node's default checks
+    only_connects: Callable[[BackendKey], bool] = lambda _backend: False  # whether such a check does no more than a probe
+    has_verdict: Callable[[BackendKey], bool] = lambda _backend: False  # whether this node has published one, in any run
+    path_of: Callable[[Backend], str] = lambda _backend: ""  # that of the HTTP check which this node's sources give a backend
+    reports: Mapping[BackendTarget, str | None] = field(default_factory=dict)  # each with the check that could refute it
+    of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)  # for these, ``checks`` and ``reports`` do not count
+    own_checks: Mapping[Pair, Health] = field(default_factory=dict)  # this node's results of the checks of single VIPs
+    runs_command: Callable[[Pair], bool] = lambda _pair: False  # whether this node's check of a backend is a command
+    unadmitted: Mapping[Pair, Trouble] = field(default_factory=dict)  # the backends that wait for their check's first result

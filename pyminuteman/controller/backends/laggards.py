@@ -62,22 +62,18 @@ def is_compared(vip: VIP) -> bool:
 
 
 class Laggards:
-    """Turns reported packets into ``states.lagging``.
-
-    Attributes:
-        due: When to call :meth:`review` if no packet is reported before.
-    """
+    """Turns reported packets into ``lagging``. ``due`` says when to call :meth:`review` if no packet is reported before."""
 
     def __init__(self, states: BackendStates) -> None:
         self.samples = Samples()
+        self.lagging: dict[Pair, Lag] = {}
         self.due = inf
         self._states = states
         self._refused: dict[RawEndpoint, _Refused] = {}
         self._named: set[RawEndpoint] = set()
         self._judge_at = inf
-        states.is_full = self._is_full
 
-    def _is_full(self, vip: VIP, backend: Backend, now: float) -> bool:
+    def is_full(self, vip: VIP, backend: Backend, now: float) -> bool:
         history = self.samples.histories.get(self._endpoint(vip, backend))
         return history is not None and history.has_backlog(now)
 
@@ -102,14 +98,14 @@ class Laggards:
         self._judge_at = now
 
     def review(self, now: float) -> bool:
-        """Ask for the probes that are needed, and bring ``states.lagging`` up to date. Return whether that has changed."""
+        """Ask for the probes that are needed, and bring ``lagging`` up to date. Return whether that has changed."""
         for server in self.samples.take_overdue(now):
             self._probe_early(server, now)
-        before = self._states.lagging
+        before = self.lagging
         if now >= self._judge_at:
             self._judge(now)
         self.due = min(self._judge_at, now + _OPENING_SECONDS if self.samples.is_opening else inf)
-        return self._states.lagging != before
+        return self.lagging != before
 
     def _probe_early(self, server: RawEndpoint, now: float) -> None:
         for vip, backend in self._states.backends_at(BackendKey(*server)):
@@ -136,7 +132,7 @@ class Laggards:
             for server in nlargest(len(usable) // 2, named, key=lambda server: (named[server][0], server)):
                 lagging[key, usable[server].key] = named[server][1]
                 self._named.add(server)
-        self._states.lagging = lagging
+        self.lagging = lagging
         self._judge_at = now + _JUDGE_SECONDS if self.samples.unsettled or suspects else inf
 
     def _with_streaks(self, now: float) -> list[RawEndpoint]:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import Final
 
 from pyminuteman.addresses import NodeId, canonical_address
-from pyminuteman.controller.backends.hosts import HostNews
+from pyminuteman.controller.backends.knowledge import HostNews
 from pyminuteman.controller.backends.reachability import addresses_of, hosts_with_tags
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.ipvs import Protocol

@@ -17,6 +17,7 @@ from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.records import HostProbes
 from pyminuteman.controller.backends.signs_of_life import SignOfLife
 from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.witnesses import Routes
 from pyminuteman.health.attempts import Attempt, timed_out
 from pyminuteman.health.checks import Check, HTTPCheck, TCPCheck
 from pyminuteman.health.results import Result
@@ -24,6 +25,8 @@ from pyminuteman.health.runner import BATCH, Runner
 from pyminuteman.health.timetable import Timetable
 from pyminuteman.vips.desired import DesiredTable
 
+OWN_ROUTES: Final = Routes(address_towards, gateway_towards)
+NO_GATEWAYS: Final = Routes(address_towards)
 _AT_ONCE: Final = 256
 """Each takes a descriptor. Further probes wait in the schedule, which has at most one for each backend and host."""
 _LISTENING_MAX: Final = 256
@@ -63,12 +66,9 @@ class Prober:
     """
 
     def __init__(
-        self, table: DesiredTable, *, make_check: Callable[[Probe], Check] = check_of, asks_gateways: bool = False
+        self, table: DesiredTable, *, make_check: Callable[[Probe], Check] = check_of, routes: Routes = NO_GATEWAYS
     ) -> None:
-        self.states = BackendStates(table, Probes(Random()))  # noqa: S311 - jitter
-        self.states.cuts.witnesses.source_for = address_towards
-        if asks_gateways:
-            self.states.cuts.witnesses.gateway_for = gateway_towards
+        self.states = BackendStates(table, Probes(Random()), routes)  # noqa: S311 - jitter
         self.laggards = Laggards(self.states)
         self._reviewing = trio.CancelScope()
         self.listeners: list[Callable[[], object]] = []

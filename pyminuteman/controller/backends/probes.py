@@ -110,6 +110,9 @@ class Probes:
         self._awaited: Mapping[BackendKey | str, float] = {}
         """The longest pause for each backend whose return clients wait for."""
 
+    def follow(self, policy: CheckPolicy) -> None:
+        self.policy = policy
+
     # Reasons to probe
 
     def backend(self, key: BackendKey, endpoint: BackendKey, round_trip_seconds: float | None = None) -> BackendProbes:

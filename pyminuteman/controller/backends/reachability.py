@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.hosts import HostNews
+from pyminuteman.controller.backends.knowledge import HostNews
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member

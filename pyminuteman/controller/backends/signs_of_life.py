@@ -74,9 +74,10 @@ class SignOfLife:
 
 
 class OpenConnections:
-    """Tells the states for which failed backends clients still wait, and which of their hosts still send packets."""
+    """Finds the failed backends ``with_clients``, and tells the probes which of their hosts still send packets."""
 
     def __init__(self, states: BackendStates) -> None:
+        self.with_clients: frozenset[BackendKey] = frozenset()
         self._states = states
         self._out: frozenset[BackendKey] = frozenset()
         self._without_clients: frozenset[BackendKey] = frozenset()
@@ -99,7 +100,7 @@ class OpenConnections:
     def follow(self, statistics: Statistics, now: float) -> bool:
         """Take in the kernel's counters, which are empty if they were not read. Return whether to decide again."""
         hosts = {key.address for key in self._out - self._without_clients}
-        waited_for: set[BackendKey] = set()
+        with_clients: set[BackendKey] = set()
         packets: dict[str, int] = {}
         for key, service in statistics.items():
             for row, counted in service.destinations.items():
@@ -107,13 +108,13 @@ class OpenConnections:
                     continue
                 packets[row.address] = packets.get(row.address, 0) + counted.counters.out_packets
                 if key.protocol is Protocol.TCP and counted.connections.active:
-                    waited_for.add(BackendKey(row.address, row.port))
-        waited_for &= self._out
+                    with_clients.add(BackendKey(row.address, row.port))
+        with_clients &= self._out
         for address, count in packets.items():
             if count > self._packets.get(address, count):
                 self._states.probes.note_packets(address, now)
         self._packets = packets
         if statistics:
-            self._without_clients = self._out - waited_for
-        before, self._states.hosts.waited_for = self._states.hosts.waited_for, frozenset(waited_for)
-        return waited_for != before
+            self._without_clients = self._out - with_clients
+        before, self.with_clients = self.with_clients, frozenset(with_clients)
+        return with_clients != before

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from pyminuteman.controller.backends.hosts import HostStates
+from pyminuteman.controller.backends.decision import HostDecision
 from pyminuteman.controller.backends.rule import Grade
 from pyminuteman.controller.backends.shared_results import Pair
 from pyminuteman.ipvs import Protocol
@@ -49,29 +49,27 @@ class Suspects:
         grades: Set by the caller for the VIPs in which only hosts are in trouble. :meth:`follow` drops the outdated ones.
     """
 
-    def __init__(self, table: DesiredTable, hosts: HostStates) -> None:
+    def __init__(self, table: DesiredTable) -> None:
         self.backends: dict[VIPKey, set[BackendKey]] = {}
         self.grades: dict[VIPKey, Grades] = {}
         self._table = table
-        self._hosts = hosts
         self._changed = table.watch()
         self._inputs: object = None
 
-    def follow(self, operator: Adjustments) -> None:
+    def follow(self, hosts: HostDecision, operator: Adjustments) -> None:
         """Call this after each decision on hosts."""
-        hosts = self._hosts
-        inputs = hosts.reach, set(hosts.silent), hosts.away, operator
+        inputs = hosts.reach, hosts.silent, hosts.away, operator
         if inputs != self._inputs:
-            self._find_all()
+            self._find_all(hosts.graded)
         elif graded := set(hosts.graded):
             for key in self._changed:
                 self._find_in(key, graded)
         self._inputs = inputs
         self._changed.clear()
 
-    def _find_all(self) -> None:
+    def _find_all(self, hosts: Collection[str]) -> None:
         self.backends, self.grades = {}, {}
-        for address in self._hosts.graded:
+        for address in hosts:
             for vip, backend in self._table.backends_on(address):
                 if _needs_grades(vip):
                     self.backends.setdefault(vip.key, set()).add(backend.key)

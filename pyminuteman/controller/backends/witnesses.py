@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator
 from functools import cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.records import Gateway, HostProbes
@@ -19,19 +19,20 @@ from pyminuteman.vips.model import BackendKey
 _HOSTS_MAX: Final = 8
 
 
+class Routes(NamedTuple):
+    """How this process reaches other hosts. If its routes are not the clients', probes only confirm its own checks."""
+
+    source_for: Callable[[str], str | None] = lambda _address: None  # the address from which it reaches another
+    gateway_for: Callable[[str], Gateway | None] = lambda _address: None  # the gateway on the device that leads there
+    are_those_of_clients: bool = True  # false in another network namespace
+
+
 class Witnesses:
-    """The witnesses of one host.
+    """The witnesses of one host. ``probed`` has the names under which the last :meth:`ask` has them probed."""
 
-    Attributes:
-        probed: The names under which the last :meth:`ask` has them probed.
-        source_for: Set by the caller: gives the address from which this host reaches another.
-        gateway_for: Set by the caller: gives the gateway on the device that leads to an address.
-    """
-
-    def __init__(self, table: DesiredTable, probes: Probes) -> None:
+    def __init__(self, table: DesiredTable, probes: Probes, routes: Routes) -> None:
         self.probed: set[str] = set()
-        self.source_for: Callable[[str], str | None] = lambda _address: None
-        self.gateway_for: Callable[[str], Gateway | None] = lambda _address: None
+        self._routes = routes
         self._table = table
         self._probes = probes
 
@@ -40,7 +41,7 @@ class Witnesses:
     ) -> dict[str, list[HostProbes]]:
         """Return the probes of the witnesses for each silent address. The ``troubled`` backends are the last choice."""
         self.probed = set()
-        source_for = cache(self.source_for)
+        source_for = cache(self._routes.source_for)
         hosts: dict[str | None, list[HostProbes]] = {}
         witnesses = {}
         for address in silent:
@@ -55,7 +56,7 @@ class Witnesses:
         return witnesses
 
     def _ask_gateway(self, address: str, now: float, *, is_peer: bool) -> list[HostProbes]:
-        gateway = self.gateway_for(address)
+        gateway = self._routes.gateway_for(address)
         if gateway is None:
             return []
         if gateway.is_on_the_way and not is_peer:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from pyminuteman.controller.backends.verdicts import Fault
+from pyminuteman.controller.backends.decision import Fault
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
 from pyminuteman.controller.operators.overrides import Overrides
 from pyminuteman.controller.status.snapshot import EntryFault, Faults

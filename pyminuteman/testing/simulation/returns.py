@@ -18,6 +18,7 @@ from random import Random
 from typing import Final
 
 from pyminuteman.controller.backends.records import Gateway
+from pyminuteman.controller.backends.witnesses import Routes
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ServiceKey
@@ -140,11 +141,13 @@ def draw(rng: Random, of_check: Random | None = None) -> Absence:
     )
 
 
+class _CoreWithGateway(BalancerCore):
+    _routes = Routes(gateway_for=lambda _address: _GATEWAY)
+
+
 class _BehindAGateway(Balancers):
     def make(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:
-        core = BalancerCore(me, config=config, rng=rng, wall_offset=wall_offset, cores=self)
-        core.controller.states.cuts.witnesses.gateway_for = lambda _address: _GATEWAY
-        return core
+        return _CoreWithGateway(me, config=config, rng=rng, wall_offset=wall_offset, cores=self)
 
 
 class Database:

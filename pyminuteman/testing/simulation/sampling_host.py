@@ -9,7 +9,8 @@ from itertools import count
 from math import inf
 from typing import Final
 
-from pyminuteman.controller.backends.knowledge import Knowledge
+from pyminuteman._util.pieces import at_once
+from pyminuteman.controller.backends.knowledge import Knowledge, LocalNews
 from pyminuteman.controller.backends.laggards import Laggards
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.states import BackendStates
@@ -161,7 +162,8 @@ class SamplingHost:
             self.call_at(self.now + _SYNC_SECONDS, self._sync)
 
     def _sync(self) -> None:
-        self._table.adjust(self._states.decide(Knowledge(), self.now))
+        known = Knowledge(local=LocalNews(lagging=self._laggards.lagging, is_full=self._laggards.is_full))
+        self._states.adopt(at_once(self._states.deciding(known, self._states.decision, self.now)), self.now)
         state = self._table.refresh(lambda _: Reach.UP)
         for wanted in next(iter(state.services.values())):
             key = BackendKey(wanted.address, wanted.port)

@@ -1,0 +1,84 @@
+"""A decision on backends, as a frozen value. Pure. ``docs/internals/code-paths.md`` explains its words.
+
+Its parts are made in this order: checks, hosts, grades, cuts. Each ``again_at`` says when to decide again without any news.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from math import inf
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends.records import HostProbes
+from pyminuteman.controller.backends.shared_results import Pair, VIPVerdict
+from pyminuteman.vips.choice import Trouble
+from pyminuteman.vips.model import BackendKey
+from pyminuteman.vips.resolution import Adjustments, Reach, Reason
+
+Fault = tuple[NodeId, str, str]
+"""The owner of a rejected entry, its key, and the reason."""
+Subject = str | Pair
+"""A host by its address, or a backend behind one VIP."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CheckDecision:
+    """Whose results of health checks count."""
+
+    of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)  # for these backends the default check does not count
+    pending: frozenset[Pair] = frozenset()  # those of them that have a check, but no verdict yet
+    delegated: frozenset[Pair] = frozenset()  # those that their own hosts check
+    objecting: frozenset[Pair] = frozenset()  # those to which this node objects
+    objected_elsewhere: frozenset[Pair] = frozenset()  # those to which another live node objects
+    objected: frozenset[Pair] = frozenset()  # those that must not come back yet, for either reason
+    failures: Mapping[Pair, VIPVerdict] = field(default_factory=dict)  # the default checks that fail
+    kept_until: Mapping[Pair, float] = field(default_factory=dict)  # those failures whose nodes are away
+    copies: Mapping[str, bytes] = field(default_factory=dict)  # the entries that repeat the results of absent nodes
+    faults: tuple[Fault, ...] = ()
+    again_at: float = inf
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostDecision:
+    """The states of the backends' hosts, by address. The records in ``probed`` belong to the probes, which update them."""
+
+    reach: Mapping[str, Reach] = field(default_factory=dict)  # the hosts that are not reachable
+    departed: Mapping[str, Reason] = field(default_factory=dict)  # those of them that have left or shut down
+    silent: frozenset[str] = frozenset()  # those that have ignored this host's own probe, or have shut down
+    away: frozenset[str] = frozenset()  # those that have ignored its probes for three seconds
+    graded: tuple[str, ...] = ()  # those not both down and silent; the backends of the others would all get the same grade
+    dead: Mapping[str, Collection[BackendKey]] = field(default_factory=dict)  # silent for ten seconds, with their backends
+    dead_without_daemon: frozenset[BackendKey] = frozenset()  # those of these backends whose host has no daemon
+    returned: frozenset[str] = frozenset()  # the hosts that were silent, and have just become reachable
+    unattended: frozenset[str] = frozenset()  # the hosts that have long answered without their daemon
+    probed: Mapping[str, HostProbes] = field(default_factory=dict)
+    again_at: float = inf
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CutDecision:
+    """Which failures cost open connections."""
+
+    believed: frozenset[Subject] = frozenset()  # the failures that may cut connections
+    told: frozenset[Subject] = frozenset()  # those of them that other nodes may be told
+    unfounded: frozenset[Subject] = frozenset()  # the failures not believed, during which no witness has answered
+    dead: frozenset[BackendKey] = frozenset()  # removed without a drain, because their host is believed to be dead
+    spared: frozenset[Pair] = frozenset()  # these keep their connections, whatever speaks against them
+    again_at: float = inf
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Decision:
+    """All that was decided at one time."""
+
+    checks: CheckDecision = field(default_factory=CheckDecision)
+    hosts: HostDecision = field(default_factory=HostDecision)
+    failing: frozenset[BackendKey] = frozenset()  # the backends that this node's default check proves to be bad
+    ejected: frozenset[Pair] = frozenset()  # the backends against which only this host's probes speak
+    cuts: CutDecision = field(default_factory=CutDecision)
+    adjustments: Adjustments = field(default_factory=Adjustments)  # the operator's, with the grade of each backend
+    again_at: float = inf
+
+    def trouble(self, pair: Pair) -> Trouble:
+        return self.adjustments.troubles.get(pair, Trouble.NONE)
