@@ -16,8 +16,6 @@ from progress import Progress
 from records import Record, alarm_records, rounded
 from views import Belief, Pair, first_told
 
-from benchmarks.processor_time import ProcessorTimes
-
 VIEWS_SECONDS = 20.0  # for all views to become right
 _USUAL_NODES = 40
 _GONE = (Belief.DOWN, Belief.LEFT)
@@ -31,13 +29,8 @@ def measure(cluster: Cluster, repetitions: int, victims: int, progress: Progress
         cluster.rest(cluster.chance.uniform(1.0, 3.0))
         chosen = cluster.pick(victims)
         mark = cluster.views.mark()
-        with ProcessorTimes(map(cluster.process, cluster.running() - set(chosen))) as used:
-            since_ns = cluster.kill(chosen)
-            record = watch(cluster, mark, since_ns, chosen) | {"wrong_pairs_before": len(wrong_before)}
-        for what in ("suspected", "down"):
-            if not record[f"missing_{what}"]:
-                last = max(times[-1] for times in record[f"{what}_seconds"].values())
-                record[f"{what}_processor_seconds"] = used.mean_until(since_ns / 1e9 + last)
+        since_ns = cluster.kill(chosen)
+        record = watch(cluster, mark, since_ns, chosen) | {"wrong_pairs_before": len(wrong_before)}
         records.append(record)
         cluster.revive(chosen)
         progress.done(f"detection: {_summary(record)}")

@@ -57,18 +57,6 @@ def detection(found: Found, what: str) -> Detection:
     )
 
 
-def processor_ms(records: Iterable[Record], what: str) -> list[float]:
-    """What a survivor used on average until the last pair of all, in each repetition that recorded it."""
-    used = (record.get(f"{what}_processor_seconds") for record in records)
-    return [seconds * 1e3 for seconds in used if seconds is not None]
-
-
-def slowest(found: Found, what: str) -> Record:
-    """The repetition with the worst time of any survivor for any victim."""
-    records: list[Record] = found["detection"]
-    return max(records, key=lambda record: all_pairs({"detection": [record]}, what)[-1:])
-
-
 def all_pairs(found: Found, what: str) -> list[float]:
     """Every survivor's time for every victim."""
     records = found.get("detection", [])

@@ -45,12 +45,9 @@ def detections(data: dict[str, Any]) -> str:
             told = figures.detection(found, what)
             wrong = figures.alarms(found.get("detection", []))
             cells = [f"{NAMES[name]}: {what}", str(len(found.get("detection", []))), spread(told.first), spread(told.last)]
-            used = Spread.of(figures.processor_ms(found.get("detection", []), what))
-            cells += [spread(told.all_pairs), f"{number(used.median)} ({number(used.most)})" if used else "-"]
-            cells += [str(told.missing), str(wrong.downs)]
+            cells += [spread(told.all_pairs), str(told.missing), str(wrong.downs)]
             rows.append(cells)
     heading = ["seconds: min / median / p95 / max", "n", "first survivor", "last survivor", "last of all pairs"]
-    heading.append("processor time per survivor until then, ms: median (max)")
     return table([*heading, "pairs never detected", "live nodes marked down"], rows)
 
 
@@ -197,8 +194,7 @@ def markdown(data: dict[str, Any]) -> str:
     parts += errors(data)
     deaths = (
         f"{data['victims']} of {data['nodes']} nodes die at the same moment. All nodes share the {data['machine']['cpus']} "
-        "cores of one machine, so the elapsed times include waiting for a core. "
-        "The processor time per survivor leaves that out."
+        "cores of one machine, so the elapsed times include waiting for a core."
     )
     for title, records, makers in (
         (f"## Detection\n\n{deaths}", "detection", [detections]),

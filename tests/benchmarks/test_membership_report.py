@@ -66,15 +66,12 @@ def test_the_readme_shows_suspicions_only_where_programs_are_told_of_them() -> N
     assert "| memberlist | no such event | 0.9 | 10 | 1 down | 1 of 2 |" in text
 
 
-def test_the_worst_time_has_the_processor_time_of_its_own_repetition_beside_it() -> None:
-    real = made_up_run()
-    found = real["peers"]["minuteman"]
-    quick = found["detection"][0] | {"suspected_processor_seconds": 0.05}
-    slow = quick | {"suspected_seconds": {"a": [0.1, 0.7]}, "suspected_processor_seconds": 0.03}
-    found["detection"] = [quick, slow, quick]
-    assert of_sizes("worst_time", found, "suspected") == "0.7 (processor time per member: 30 ms)"
+def test_the_worst_time_is_that_of_the_slowest_repetition() -> None:
+    found = made_up_run()["peers"]["minuteman"]
+    quick = found["detection"][0]
+    found["detection"] = [quick, quick | {"suspected_seconds": {"a": [0.1, 0.7]}}, quick]
+    assert of_sizes("worst_time", found, "suspected") == "0.7"
     assert of_sizes("worst_time", found, "down") == "0.9"
-    assert "/ 0.70 | 50 (50) |" in call("import report; print(json.dumps(report.detections(given)))", real)
 
 
 def test_a_size_at_which_the_membership_went_wrong_is_not_for_the_manual() -> None:
