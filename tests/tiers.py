@@ -35,7 +35,7 @@ FOR_COVERAGE = (
 )  # fmt: skip
 """Costly files that coverage needs. `make test` leaves out those of their tests that `make coverage` runs."""
 
-COMPACT_KERNEL_SET = ("contracts/", "kernel/test_ipvsadm_parity.", "kernel/test_traffic.", "kernel/test_daemon_cluster.")
+COMPACT_KERNEL_SET = ("contracts/", "kernel/test_ipvsadm_parity.", "kernel/test_traffic.")
 """The tests on a real kernel that `make test` runs. All others with the mark ``kernel`` are long."""
 LONG = {
     "real servers": ("api/test_prometheus", "etcd/test_client", "etcd/test_mirror", "health/test_mariadb", "kv/test_etcd."),
