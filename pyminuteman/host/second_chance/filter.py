@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from pyminuteman.addresses import address_family
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.tool import IPTables, Nft, variants
 from pyminuteman.host.findings import Finding, Severity
@@ -76,6 +77,8 @@ class RetryFilter:
         self._tools: list[_Nft | _IPTables] = [] if engine == "iptables" else [_Nft(slot, netns)]
         self._tools += [] if engine == "nft" else [_IPTables(slot, tool) for tool in variants(4, netns)]
         self._services: frozenset[RawEndpoint] = frozenset()
+        self._stand_ins: frozenset[RawEndpoint] = frozenset()
+        """After a failure or an outside change, their port -1 makes each IP version that may have rules count as changed."""
         self._is_certain = True
         self._has_worked = False
         self._lock = threading.Lock()
@@ -96,9 +99,10 @@ class RetryFilter:
     def _write(self, services: frozenset[RawEndpoint]) -> None:
         if self._is_certain and services == self._services:
             return
-        # After a failure or an outside change, port -1 makes each IP version that may have rules count as changed.
-        before = self._services if self._is_certain else {(address, -1) for address, _ in self._services}
-        self._is_certain, self._services = False, self._services | services
+        before = self._services if self._is_certain else self._stand_ins
+        by_family = {address_family(address): (address, -1) for address, _ in before | services}
+        self._stand_ins = frozenset(by_family.values())
+        self._is_certain, self._services = False, services
         reasons = []
         for tool in self._tools:
             try:
@@ -106,7 +110,7 @@ class RetryFilter:
             except HostSetupError as error:
                 reasons.append(error.reason)
             else:
-                self._tools, self._services, self._is_certain = [tool], services, True
+                self._tools, self._is_certain = [tool], True
                 self._has_worked = True
                 return
         needed = (
