@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.reachability import addresses_of
@@ -33,15 +33,15 @@ class Retirement:
         self._lost: dict[NodeId, Member] = {}
         self._announced: set[NodeId] = set()
 
-    def follow(self, known: Mapping[NodeId, Member], dead: Iterable[NodeId], now: float) -> bool:
-        """Take all members, and those whose hosts are dead now. Return whether there is something new to publish."""
+    def follow(self, known: Mapping[NodeId, Member], dead: Iterable[NodeId], running: Container[NodeId], now: float) -> bool:
+        """Take all members, and those whose hosts are dead or run without them. Return whether there is news to publish."""
         orphans = self._orphans
         alive = {node for node, member in known.items() if member.status is MemberStatus.ALIVE}
         away = {*known, *orphans.absences.known, *self._controller.drained_nodes()} - alive - {self._me}
         # This node may never have met an absent one, and then knows its host only by its backends.
         silent = orphans.doubted_hosts.keys() & self._controller.steering.decision.cuts.believed
         strangers = {node for address in silent for node in orphans.doubted_hosts[address] if node not in known}
-        has_news = orphans.deaths.follow(away, strangers.union(dead), orphans.absences)
+        has_news = orphans.deaths.follow(away, strangers.union(dead), running, orphans.absences)
         self.long_dead = {node for node in away if self._is_long_dead(node, known.get(node), now)}
         self.retired = self._without_remains(known)
         return has_news

@@ -89,6 +89,20 @@ async def test_a_live_host_whose_daemon_is_stopped_is_awaited(tmp_path):
         assert not farewells(one)
 
 
+@pytest.mark.parametrize(("outage", "is_awaited"), [(30, True), (DAY + 30, False)])
+@on_virtual_clock
+async def test_only_a_whole_day_of_silence_ends_a_host_that_ran_without_its_daemon(tmp_path, outage, is_awaited):
+    async with open_fleet(tmp_path) as (fleet, one, _two):
+        third = await fleet.start(3)
+        await fleet.end(third, "stop")
+        await trio.sleep(40)
+        fleet.cluster.silent.add(3)
+        await trio.sleep(outage)
+        fleet.cluster.silent.clear()
+        await trio.sleep(DAY + 30 - outage)
+        assert (third.id in await awaited(one)) is is_awaited
+
+
 @pytest.mark.heavy
 @on_virtual_clock
 async def test_a_death_outlasts_the_nodes_that_saw_it(tmp_path):
@@ -143,5 +157,5 @@ def test_a_drained_host_stays_retired_when_its_absence_is_no_longer_kept(now, is
     controller.overrides = Overrides({OTHER: Override("ann", 0.0)})
     controller.orphans.deaths = Deaths(lambda: now, DAY)
     retirement = Retirement(ME, controller, has_entries=lambda _: False)
-    retirement.follow({OTHER: Member(record(2, THERE), MemberStatus.DOWN, 0.0)} if is_remembered else {}, (), now)
+    retirement.follow({OTHER: Member(record(2, THERE), MemberStatus.DOWN, 0.0)} if is_remembered else {}, (), (), now)
     assert (OTHER in retirement.retired) == (now == DAY)

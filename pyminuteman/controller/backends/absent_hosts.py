@@ -54,6 +54,13 @@ class AbsentHosts:
         """Whether a host's silence has lasted or was announced, and this host's own link is not the cause."""
         return self._states.decision.cuts.believed.issuperset(addresses_of(record))
 
+    def is_running(self, record: Record) -> bool:
+        """Whether a host has answered for ten seconds without its daemon."""
+        probes = self._states.decision.hosts.probed.get(record.endpoint.address)
+        if probes is None or probes.verdict is not Verdict.GOOD:
+            return False
+        return probes.checked_at - probes.since >= DEAD_SECONDS
+
     def moved(self, member: Member, drained: Container[NodeId]) -> Iterator[str]:
         """The listed addresses that a member's host has lost."""
         record, probed = member.record, self._states.decision.hosts.probed

@@ -2,7 +2,7 @@
 
 1. A death counts from when it was found, and lasts until the node is heard again. Another machine may have the address by then.
 2. Its time is part of the node's absence. So it outlasts the nodes that saw it, which may themselves be replaced every day.
-3. A host that has answered ever since its daemon stopped is not dead.
+3. A host that was seen running without its daemon is dead only while it stays silent. Its daemon could never end a death.
 """
 
 from __future__ import annotations
@@ -22,18 +22,26 @@ class Deaths:
     wall_clock: Callable[[], float] = float
     forget_after_seconds: float = inf
     _times: dict[NodeId, int] = field(default_factory=dict)
+    _without_daemon: set[NodeId] = field(default_factory=set)
 
-    def follow(self, away: Collection[NodeId], dead: Container[NodeId], absences: Absences) -> bool:
-        """Take all nodes that are not heard, and those whose hosts are dead now. Return whether an absence has changed."""
+    def follow(self, away: Collection[NodeId], dead: Container[NodeId], running: Container[NodeId], absences: Absences) -> bool:
+        """Take all nodes that are not heard, and those whose hosts are dead or run now. Return whether an absence changed."""
         before, self._times = self._times, {}
+        self._without_daemon.intersection_update(away)
         changes = absences.changes
         for node in away:
             died_at = before.get(node) or absences.died_at(node)
             if not died_at and node in dead:
                 died_at = ceil(self.wall_clock())
-            if died_at:
-                self._times[node] = died_at
+            if not died_at:
+                if node in running:
+                    self._without_daemon.add(node)
+                continue
+            self._times[node] = died_at
+            if node not in self._without_daemon or self.is_old(node):
                 absences.note_death(node, died_at)
+            elif node not in dead:
+                del self._times[node]
         return absences.changes != changes
 
     def is_old(self, node: NodeId) -> bool:
