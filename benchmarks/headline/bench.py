@@ -6,6 +6,7 @@ The daemons are on this machine, each in a network namespace of its own, and the
 from __future__ import annotations
 
 import json
+import os
 import random
 import signal
 import subprocess
@@ -13,7 +14,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,9 +24,10 @@ from benchmarks.headline.experiment import FIRST_TASK_PORT, PORT, VIP, Experimen
 from benchmarks.headline.guest import Program
 from benchmarks.headline.kernels import Casualties, booted
 from benchmarks.headline.logs import Line, Tail, carried_out, what_was_told
-from benchmarks.processor_time import ProcessorTimes
 from pyminuteman.host.announcements import DEVICE
 from pyminuteman.host.interfaces.links import Links
+from pyminuteman.membership import Key
+from pyminuteman.membership.security.key_file import save_key_file
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 
 ROUNDS = 5
@@ -48,8 +50,18 @@ class Bench:
         self.experiment = experiment
         self._stack = stack
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minuteman-bench-", dir=MEMORY)))
-        starter = (*RELAYED, "pyminuteman.testing.warm_starter")
-        self._settings = {"node.realtime": str(experiment.realtime).lower()}
+        self.balancers = range(experiment.nodes + 1)
+        """The nodes that have a whole daemon, and so a table."""
+        starter: tuple[str, ...] = (*RELAYED, "pyminuteman.testing.warm_starter")
+        if experiment.form == "own_core":
+            self.balancers = range(experiment.tester, experiment.tester + 1)
+            starter = ("-m", "benchmarks.headline.light_hosts")
+        save_key_file(directory / "cluster.key", [Key.generate()])
+        self._settings = {
+            "node.realtime": str(experiment.realtime).lower(),
+            "cluster.insecure": "false",
+            "cluster.key_file": str(directory / "cluster.key"),
+        }
         self.cluster = stack.enter_context(
             DaemonCluster(experiment.nodes + 1, directory, settings=self._settings, starter=starter)
         )
@@ -64,7 +76,6 @@ class Bench:
             tasks.tell(json.dumps({"listen": f"n{node}", "netns": self.cluster.netns(node), "at": at}))
             tasks.hear()
         self.kernels = stack.enter_context(booted(self.cluster.namespaces, "benchmarks.headline.guest", experiment.as_data()))
-        self.everybody = range(experiment.nodes + 1)
         self.alone: subprocess.Popen[Any] | None = None
 
     def document(
@@ -103,7 +114,7 @@ class Bench:
             command += ["--set", f"{name}={value}"]
         log = self._stack.enter_context((self.cluster.directory(tester) / "log").open("w"))
         # Linux shares the cores out by session (see "autogroup" in sched(7)), and each of the other daemons has its own.
-        # In ours, this one would split a single share with the listeners of all tasks and the reader of the clocks.
+        # In ours, this one would split a single share with the listeners of all tasks.
         self.alone = self.cluster.namespaces.start(tester, command, stdout=log, stderr=log, start_new_session=True)
         each = self.experiment.tasks_per_node
         for number in range(1, ROUNDS + 1):
@@ -112,7 +123,7 @@ class Bench:
                 self.cluster.say(node, self.document(node, tasks=tasks))
             if number == 1:
                 self.cluster.start(range(self.experiment.nodes))
-            for node in self.everybody if number == ROUNDS else [tester]:  # whose list it is that is asked
+            for node in self.balancers if number == ROUNDS else [tester]:  # whose list it is that is asked
                 self._wait_for(node, tasks * self.experiment.nodes)
         return time.perf_counter() - began
 
@@ -126,7 +137,7 @@ class Bench:
         try:
             self.cluster.wait_until(has_all, f"n{node} has {destinations} destinations", START_SECONDS)
         except TimeoutError as error:
-            counts = {node: self.kernels.table(node).destination_count for node in self.everybody}
+            counts = {node: self.kernels.table(node).destination_count for node in self.balancers}
             raise TimeoutError(f"{error}; there are {counts}; n{node} says: {self.cluster.log(node)[-2000:]}") from None
 
     def pids(self) -> dict[int, int]:
@@ -135,6 +146,12 @@ class Bench:
         if self.alone is not None and self.alone.poll() is None:
             found[self.experiment.tester] = self.alone.pid
         return found
+
+    def give_tester_a_core(self) -> None:
+        """Let its threads run whenever they want to, as on a host of their own. See SCHED_RR in sched(7)."""
+        for thread in Path(f"/proc/{self.pids()[self.experiment.tester]}/task").iterdir():
+            with suppress(ProcessLookupError):  # an idle worker has ended
+                os.sched_setscheduler(int(thread.name), os.SCHED_RR, os.sched_param(1))
 
     def kill_all(self) -> None:
         """Every daemon, at once and without a last word: their kernels keep what they have."""
@@ -183,7 +200,7 @@ class Bench:
         return times
 
     def _change(self, node: int, document: str, wanted: int, what: str) -> float | None:
-        with self._tails(self.everybody) as tails:
+        with self._tails(self.balancers) as tails:
             began = time.time_ns() / 1e9
             self.cluster.say(node, document)
             end = time.perf_counter() + CHANGE_SECONDS
@@ -191,7 +208,7 @@ class Bench:
             while len(done) < len(tails) and time.perf_counter() < end:
                 time.sleep(PAUSE_SECONDS)
                 done = when({one: tail.read() for one, tail in tails.items()}, [what], 1)
-        is_so = all(self.kernels.table(one).destination_count == wanted for one in self.everybody)
+        is_so = all(self.kernels.table(one).destination_count == wanted for one in self.balancers)
         return round(max(done.values()) - began, 4) if is_so and len(done) == len(tails) else None
 
     @contextmanager
@@ -207,11 +224,11 @@ class Bench:
     def panic(self) -> dict[str, Any]:
         """The requests, and in their midst the panic: of the daemons here and of the backends in the guest, together.
 
-        Only the daemons' processor clocks are read meanwhile. What became of it is read from the logs, afterwards.
+        What became of it is read from the logs, afterwards.
         """
         experiment, kernels = self.experiment, self.kernels
         dead = experiment.dead()
-        survivors = [node for node in self.everybody if node not in dead]
+        survivors = [node for node in self.balancers if node not in dead]
         lost = len(dead) * experiment.tasks_per_node
         casualties = Casualties(map(self.cluster.address, dead), experiment.tasks - lost)
         kernels.go_on()  # the clients are there
@@ -219,8 +236,7 @@ class Bench:
         begin = self._moment()
         time.sleep(experiment.panic_seconds)
         before = self._moment()
-        daemons = {node: pid for node, pid in self.pids().items() if node not in dead}
-        with self._tails(daemons) as tails, ProcessorTimes(daemons.values()) as used:
+        with self._tails(self.pids().keys() & survivors) as tails:
             panic = time.time_ns() / 1e9
             kernels.tell(dead)
             self.cluster.panic(dead)
@@ -238,7 +254,6 @@ class Bench:
             lines = {node: tail.read() for node, tail in tails.items()}
         left = {node: casualties(kernels.table(node)) for node in survivors}
         weightless = {node: at for node, at in when(lines, ("edit", "remove"), lost).items() if not left[node][0]}
-        all_weightless = len(weightless) == len(survivors)
         return {
             "dead": dead,
             "survivors": len(survivors),
@@ -247,7 +262,6 @@ class Bench:
             "panic_took_seconds": round(in_guest["took_seconds"], 4),
             "requests": said["requests"],
             "weightless_seconds": {str(node): round(at - panic, 4) for node, at in weightless.items()},
-            "weightless_processor_seconds": used.mean_until(max(weightless.values())) if all_weightless else None,
             "gone_seconds": {
                 str(node): round(at - panic, 4) for node, at in when(lines, ("remove",), lost).items() if not left[node][1]
             },
@@ -294,6 +308,8 @@ def measure(experiment: Experiment, say: Callable[[str], object]) -> dict[str, A
                 say("new tasks and VIPs")
                 found["changes"] = bench.changes()
                 time.sleep(experiment.calm_seconds)
+        elif experiment.form == "own_core":
+            bench.give_tester_a_core()
         else:
             bench.kill_all()
         say("requests, and the panic")

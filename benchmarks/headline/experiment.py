@@ -6,8 +6,10 @@ import random
 from dataclasses import asdict, dataclass
 from typing import Any, Literal, Self
 
-Form = Literal["daemons", "static"]
-"""``daemons``: as it is.
+Form = Literal["own_core", "daemons", "static"]
+"""``own_core``: only the testing node has a whole daemon, which gets a core whenever it wants one.
+
+``daemons``: every node has one, and they share the cores.
 
 ``static``: the same tables, but every daemon is killed before the requests begin, and nobody repairs them.
 """

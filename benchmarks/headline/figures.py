@@ -85,12 +85,6 @@ def repair(runs: Iterable[Run]) -> Repair:
     return Repair(*(tuple(last_of(run, what) for run in runs) for what in ("weightless", "gone", "suspected", "down")))
 
 
-def processor_ms(runs: Iterable[Run]) -> list[float]:
-    """What a surviving daemon used on average until the last kernel had weight 0, in each run that recorded it."""
-    used = (run.get("weightless_processor_seconds") for run in runs)
-    return [seconds * 1e3 for seconds in used if seconds is not None]
-
-
 def middle_kernels(runs: Iterable[Run], what: str) -> float | None:
     """The median of all survivors of all runs that came to it."""
     times = [time for run in runs for time in run[f"{what}_seconds"].values()]

@@ -103,8 +103,10 @@ def main(text: str) -> None:
         namespaces = stack.enter_context(ClusterNamespaces(experiment.nodes + 1))
         paths = [f"/run/netns/{namespaces.namespace(node)}" for node in range(namespaces.size)]
         addresses = [str(namespaces.address(node)) for node in range(namespaces.size)]
+        by_address = dict(zip(addresses, paths, strict=True))
+        threading.Thread(target=relay.serve_connections, args=(by_address,), daemon=True).start()
         for port in (relay.PORT, relay.CONNTRACK_PORT):
-            threading.Thread(target=relay.serve, args=(dict(zip(addresses, paths, strict=True)), port), daemon=True).start()
+            threading.Thread(target=relay.serve, args=(by_address, port), daemon=True).start()
         backends = Program(stack, subprocess.Popen, "pyminuteman.testing.answerers")
         for node in range(experiment.nodes):
             at = [[addresses[node], port] for port in experiment.ports]

@@ -14,19 +14,23 @@ import signal
 import socket
 import struct
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from errno import ENOENT
 from functools import partial, partialmethod
+from pathlib import Path
 from typing import Any, NoReturn
 
 from pyminuteman.host import conntrack
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.second_chance import listener  # noqa: F401 - it binds the real open_netfilter before main replaces that
 from pyminuteman.ipvs import NetlinkBackend
+from pyminuteman.ipvs.errors import kernel_error
 
 GUEST = "10.61.255.254"
 """On the Ethernet segment of the daemons, beyond the last of them."""
 PORT = 61400
 CONNTRACK_PORT = 61401
+CONNECTIONS_PORT = 61402
 DATAGRAM_BYTES = 1 << 16
 BUFFER_BYTES = 1 << 20
 """As much as a daemon allows for the answers of a kernel of its own."""
@@ -63,6 +67,25 @@ def serve(namespaces: Mapping[str, str], port: int = PORT) -> NoReturn:
             with contextlib.suppress(BlockingIOError):
                 while True:
                     daemons.sendto(kernels[daemon].recv(DATAGRAM_BYTES, socket.MSG_DONTWAIT), daemon)
+
+
+def serve_connections(namespaces: Mapping[str, str]) -> NoReturn:
+    """In the guest: send each daemon that connects the list of its IPVS connections."""
+    with socket.create_server((GUEST, CONNECTIONS_PORT)) as listening:
+        while True:
+            daemon, (address, _) = listening.accept()
+            with daemon, contextlib.suppress(OSError):  # the daemon may have read enough, or crashed
+                daemon.settimeout(TIMEOUT_MS / 1000)
+                daemon.sendall(in_namespace(namespaces[address], Path("/proc/thread-self/net/ip_vs_conn").read_bytes))
+
+
+def connections_in_guest(_backend: NetlinkBackend) -> Iterator[str]:
+    """In place of :meth:`NetlinkBackend.connection_lines`."""
+    try:
+        with socket.create_connection((GUEST, CONNECTIONS_PORT), TIMEOUT_MS / 1000) as guest, guest.makefile() as lines:
+            yield from lines
+    except OSError as error:  # a guest without clients does not serve the list
+        raise kernel_error(ENOENT, 0, "read the guest's connections") from error
 
 
 def _kernel(family: int) -> socket.socket:
@@ -106,6 +129,7 @@ def _family(answer: bytes) -> int:
 def main(module: str, *words: str) -> None:
     # Daemons open their tables in several places, and the product has no setting for this.
     NetlinkBackend.__init__ = partialmethod(NetlinkBackend.__init__, opener=open_in_guest)  # type: ignore[method-assign]
+    NetlinkBackend.connection_lines = connections_in_guest  # type: ignore[method-assign]
     conntrack.open_netfilter = open_conntrack_in_guest  # type: ignore[assignment]
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for whoever started this, who then ends it
     sys.argv[1:] = words

@@ -7,7 +7,7 @@ without measuring again.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from statistics import fmean, median
 from typing import Any
@@ -18,12 +18,13 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.balancer import described  # noqa: E402
 from benchmarks.front_page import README, other_work, publish  # noqa: E402
-from benchmarks.headline.figures import changes, middle_kernels, of_form, processor_ms, repair, sizes  # noqa: E402
+from benchmarks.headline.figures import Run, changes, middle_kernels, of_form, repair, sizes  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 MARKS = ("<!-- headline figures -->", "<!-- /headline figures -->")
 RESULTS = HERE / "results"
+NAMES = {"own_core": "one daemon with its own core", "daemons": "all daemons", "static": "no daemons"}
 PREDECESSOR = (
     "The predecessor ran this experiment on 40 physical nodes with 1,000 tasks (Minuteman's README, 2016). A testing node sent "
     "10 requests a second from each of 10 threads, and 12.5 % of the nodes crashed after 5 s. It published latency plots but "
@@ -47,30 +48,28 @@ def measured(data: Mapping[str, Any]) -> list[int]:
     return [nodes for nodes in sizes(dict(data)) if of_form(dict(data), "daemons", nodes)]
 
 
+def groups(data: Mapping[str, Any], *forms: str) -> Iterator[tuple[str, int, list[Run]]]:
+    """The runs that came to their end, by form and number of nodes."""
+    for form in forms:
+        for nodes in sizes(dict(data)):
+            if runs := of_form(dict(data), form, nodes):
+                yield form, nodes, runs
+
+
 def repairs(data: Mapping[str, Any]) -> str:
     """How soon the kernels were as they should be."""
     rows = []
-    for nodes in sizes(dict(data)):
-        runs = of_form(dict(data), "daemons", nodes)
-        if runs:
-            found = repair(runs)
-            cells = [
-                f"{nodes} nodes, {len(runs[0]['dead'])} dead",
-                str(len(runs)),
-                spread(found.suspected),
-                spread(found.weightless),
-                spread(processor_ms(runs)),
-            ]
-            cells += [number(middle_kernels(runs, "weightless")), spread(found.gone)]
-            rows.append([*cells, str(max(run["wrongly_out"] for run in runs)), str(sum(run["wrongly_down"] for run in runs))])
+    for form, nodes, runs in groups(data, "own_core", "daemons"):
+        found = repair(runs)
+        cells = [f"{nodes} nodes, {len(runs[0]['dead'])} dead: {NAMES[form]}", str(len(runs))]
+        cells += [spread(found.suspected), spread(found.weightless)]
+        cells += [number(middle_kernels(runs, "weightless")), spread(found.gone)]
+        rows.append([*cells, str(max(run["wrongly_out"] for run in runs)), str(sum(run["wrongly_down"] for run in runs))])
     heading = [
         "seconds after the crash: median (min - max)",
         "runs",
         "the last daemon suspects all dead nodes",
         "weight 0 in the last kernel",
-        "processor time per daemon until then, ms",
-    ]
-    heading += [
         "weight 0, median of all kernels",
         "removed from the last kernel",
         "live backends taken out, max",
@@ -82,29 +81,25 @@ def repairs(data: Mapping[str, Any]) -> str:
 def requests(data: Mapping[str, Any]) -> str:
     """What clients saw."""
     rows = []
-    for form, name in (("daemons", "pyminuteman"), ("static", "no daemons")):
-        for nodes in sizes(dict(data)):
-            runs = of_form(dict(data), form, nodes)
-            if not runs:
-                continue
-            said = [run["answers"] for run in runs]
-            cells = [
-                f"{nodes} nodes: {name}",
-                f"{sum(one['count'] for one in said):,}",
-                f"{sum(one['failed'] for one in said):,}",
-                f"{sum(one['failed_before_panic'] for one in said):,}",
-            ]
-            for key in ("last_failed_begun_seconds", "last_failed_ended_seconds"):
-                cells += [number(max((one[key] for one in said if one[key] is not None), default=None))]
-            cells += [str(sum(one["slow"] for one in said))]
-            for when in ("before_ms", "after_ms"):
-                known = [one[when] for one in said if one[when]]
-                cells.append(
-                    f"{number(median(one['median'] for one in known))} / {number(median(one['p95'] for one in known))}"
-                    if known
-                    else "-"
-                )
-            rows.append(cells)
+    for form, nodes, runs in groups(data, *NAMES):
+        said = [run["answers"] for run in runs]
+        cells = [
+            f"{nodes} nodes: {NAMES[form]}",
+            f"{sum(one['count'] for one in said):,}",
+            f"{sum(one['failed'] for one in said):,}",
+            f"{sum(one['failed_before_panic'] for one in said):,}",
+        ]
+        for key in ("last_failed_begun_seconds", "last_failed_ended_seconds"):
+            cells += [number(max((one[key] for one in said if one[key] is not None), default=None))]
+        cells += [str(sum(one["slow"] for one in said))]
+        for when in ("before_ms", "after_ms"):
+            known = [one[when] for one in said if one[when]]
+            cells.append(
+                f"{number(median(one['median'] for one in known))} / {number(median(one['p95'] for one in known))}"
+                if known
+                else "-"
+            )
+        rows.append(cells)
     heading = [
         "all runs together",
         "requests",
@@ -188,8 +183,8 @@ def limit(data: Mapping[str, Any]) -> str:
     ]
     shares = ", ".join(f"{number(percent)} % busy with {nodes} nodes" for nodes, percent in busy)
     text = (
-        f"All daemons share the {data['machine']['cpus']} cores of one machine. After the crash they all have work at once, "
-        "so the elapsed times include waiting for a core. The processor time per daemon leaves that out. "
+        f"In the runs of all daemons, they share the {data['machine']['cpus']} cores of one machine. "
+        "After the crash they all have work at once, so the elapsed times include waiting for a core. "
         f"Before any request is sent, the processors are {shares}."
     )
     full = [nodes for nodes, percent in busy if percent > FULL_PERCENT]
@@ -209,27 +204,32 @@ def markdown(data: Mapping[str, Any]) -> str:
 
 
 def front_page(data: Mapping[str, Any]) -> str:
-    """What the project's own README shows: the largest cluster, in a sentence."""
+    """What the project's own README shows: the two figures of the largest cluster."""
     nodes = measured(data)[-1]
-    runs = of_form(dict(data), "daemons", nodes)
+    alone = of_form(dict(data), "own_core", nodes)
+    sharing = of_form(dict(data), "daemons", nodes)
+    return (
+        f"**{len(alone[0]['dead'])} of {nodes} hosts die under load.** A daemon with its own core, among hosts that only "
+        f"gossip, stops using them after {outcome(alone)}.\nWhen {nodes + 1} daemons share {data['machine']['cpus']} cores, "
+        f"the last needs {outcome(sharing)}. See the [results](benchmarks/headline/results/headline.md).\n"
+    )
+
+
+def outcome(runs: list[Run]) -> str:
+    """The time until weight 0, and what the clients saw."""
     failed, count = (sum(run["answers"][key] for run in runs) for key in ("failed", "count"))
     weightless = repair(runs).weightless
     of_runs = "one run"
     if len(runs) > 1:
-        of_runs = f"median of {len(runs)} runs; worst {number(max(weightless))} s"
-    sharing = f"That includes waiting for a core, because all {nodes + 1} daemons share {data['machine']['cpus']} cores."
-    if used := processor_ms(runs):
-        sharing += f" A daemon uses {number(median(used))} ms of processor time in that interval."
-    return (
-        f"**{len(runs[0]['dead'])} of {nodes} hosts die under load.** {failed:,} of {count:,} requests fail. All other hosts "
-        f"stop sending connections to them after {number(median(weightless))} s ({of_runs}; "
-        f"[results](benchmarks/headline/results/headline.md)).\n{sharing}\n"
-    )
+        of_runs = f"median of {len(runs)}; worst {number(max(weightless))} s"
+    return f"{number(median(weightless))} s ({of_runs}; {failed:,} of {count:,} requests fail)"
 
 
 def readme_doubts(data: Mapping[str, Any]) -> list[str]:
     """Why the README may not show this run."""
     missing = [] if measured(data) else ["No cluster of daemons was measured."]
+    if not of_form(dict(data), "own_core"):
+        missing.append("No daemon with its own core was measured.")
     return [*errors(data), *missing, *other_work(data["load_before"])]
 
 

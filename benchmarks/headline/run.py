@@ -1,7 +1,7 @@
 """The predecessor's headline experiment: an eighth of the nodes crash while clients send requests to a VIP.
 
 The daemons and IPVS are real. Each daemon runs in its own network namespace on this machine, and the IPVS tables are in a
-user-mode-linux guest. README.md describes the method. The benchmark needs root and takes a quarter of an hour, or a few minutes
+user-mode-linux guest. README.md describes the method. The benchmark needs root and takes about 25 minutes, or a few minutes
 with ``--quick``.
 """
 
@@ -35,7 +35,7 @@ RESULTS = HERE / "results"
 SIZES = (10, 20, 40)
 RUNS = 5
 SCHEDULER = "wlc"
-LINES = {"daemons": 5, "static": 3}
+LINES = {"own_core": 3, "daemons": 5, "static": 3}
 """Of progress, from a run of each form."""
 QUICK = {
     "tasks": 150,
@@ -59,6 +59,7 @@ def planned(options: argparse.Namespace) -> list[Experiment]:
     for block in range(options.runs):
         due = [nodes for nodes in options.nodes if block < (options.runs if nodes == max(options.nodes) else few)]
         found += [Experiment(nodes=nodes, seed=options.seed + 10 * block, **same) for nodes in due]
+        found.append(Experiment(nodes=max(options.nodes), form="own_core", seed=options.seed + 10 * block, **same))
     return [*found, Experiment(nodes=max(options.nodes), form="static", seed=options.seed, **same)]
 
 
@@ -82,9 +83,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
         default=RUNS,
         help="runs of the largest cluster (default %(default)s); smaller ones get two fifths as many",
     )
-    parser.add_argument(
-        "--quick", action="store_true", help=f"a check: one run of {QUICK_NODES} nodes, with daemons and without repair"
-    )
+    parser.add_argument("--quick", action="store_true", help=f"a check: one run of {QUICK_NODES} nodes in each form")
     parser.add_argument("--seed", type=int, default=time.time_ns() % 100_000, help="who dies, and when clients begin")
     parser.add_argument("--scheduler", choices=("wlc", "rr"), default=SCHEDULER, help="of the VIP (default %(default)s)")
     parser.add_argument("--realtime", action="store_true", help="give daemons real-time priority, as realtime.conf does")
@@ -112,7 +111,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
 
 def without_most_requests(data: dict[str, Any]) -> dict[str, Any]:
     """As it is kept: each request of the two runs in the picture, and of the others only what came of them."""
-    kept = [id(shown(data, form)) for form in LINES]
+    kept = [id(shown(data, form)) for form in ("daemons", "static")]
     runs = [run if id(run) in kept else {key: value for key, value in run.items() if key != "requests"} for run in data["runs"]]
     return data | {"runs": runs}
 

@@ -68,19 +68,22 @@ def test_a_kernel_that_never_had_a_change_is_not_left_out() -> None:
     assert figures.changes([run(changes={"task": [0.3, None]})], "task") == [0.3, figures.NEVER]
 
 
-def test_processor_time_stands_beside_the_elapsed_time() -> None:
-    same = {"experiment": {"form": "daemons", "nodes": 3}, "wrongly_out": 0, "wrongly_down": 0}
-    runs = [run(weightless_processor_seconds=seconds, **same) for seconds in (0.04, 0.05, 0.09)]
-    data = {"machine": {"cpus": 2}, "runs": runs}
-    assert "| 0.35 (0.35 - 0.35) | 50 (40 - 90) |" in report.repairs(data)
-    assert "all 4 daemons share 2 cores. A daemon uses 50 ms of processor time" in report.front_page(data)
-    assert "(median of 3 runs;" in report.front_page(data)
-    assert "(one run;" in report.front_page(data | {"runs": runs[:1]})
+def test_the_daemon_with_its_own_core_comes_first() -> None:
+    same = {"wrongly_out": 0, "wrongly_down": 0}
+    runs = [run(experiment={"form": "daemons", "nodes": 3}, **same)]
+    data = {"machine": {"cpus": 2}, "load_before": 0, "runs": runs}
+    assert report.readme_doubts(data) == ["No daemon with its own core was measured."]
+    alone = {"experiment": {"form": "own_core", "nodes": 3}, "survivors": 1, **same}
+    runs += [run(weightless_seconds={"3": seconds}, **alone) for seconds in (0.1, 0.2, 0.25)]
+    first, second = report.front_page(data).splitlines()
+    assert "after 0.2 s (median of 3; worst 0.25 s; 0 of 3 requests fail)" in first
+    assert "4 daemons share 2 cores, the last needs 0.35 s (one run;" in second
+    assert "| 0.2 (0.1 - 0.25) |" in report.repairs(data).splitlines()[2]
 
 
 def test_a_request_that_failed_before_the_crash_is_shown() -> None:
     one = run(requests=[[1.0, 1.0, None, 1.1, "refused", ""]], experiment={"form": "daemons", "nodes": 3})
-    assert "| 3 nodes: pyminuteman | 1 | 1 | 1 |" in report.requests({"runs": [one]})
+    assert "| 3 nodes: all daemons | 1 | 1 | 1 |" in report.requests({"runs": [one]})
 
 
 def test_failed_and_slow_requests_are_counted() -> None:
@@ -146,7 +149,8 @@ def test_the_plan_is_five_two_and_two_runs_in_turns_and_one_without_repair() -> 
     assert [one.nodes for one in found if one.form == "static"] == [40]
     assert len({one.seed for one in found if one.nodes == 40 and one.form == "daemons"}) == 5
     assert [one.nodes for one in found[:3]] == [10, 20, 40]
-    assert [one.form for one in arguments(["--quick"]).planned] == ["daemons", "static"]
+    assert [one.form for one in arguments(["--quick"]).planned] == ["own_core", "daemons", "static"]
+    assert [one.nodes for one in found if one.form == "own_core"] == [40] * 5
 
 
 def test_only_a_full_run_is_saved_by_default() -> None:
@@ -250,9 +254,22 @@ def test_a_small_run_comes_to_its_end(request: pytest.FixtureRequest, monkeypatc
     assert len(said) == 5
     assert (len(found["dead"]), found["survivors"], len(found["requests"])) == (1, 4, 360)
     assert len(found["weightless_seconds"]) == len(found["gone_seconds"]) == 4
-    assert found["weightless_processor_seconds"] > 0
     answers = figures.of_requests(found)
     assert answers["failed_before_panic"] == answers["answered_by_dead"] == 0
     assert answers["outcomes"]["ok"] > 100
     assert found["rest"]["alone"]["rss_mb"] > 0
     assert None not in found["changes"]["task"] + found["changes"]["vip"]
+
+
+@needs(why_no_cluster_namespaces())
+def test_a_daemon_among_light_hosts_takes_out_the_dead_one(request: pytest.FixtureRequest) -> None:
+    require_guest(request.config)
+    small = Experiment(nodes=4, tasks=40, form="own_core", calm_seconds=1.0, panic_seconds=1.0, seconds=5.0, pace=2.0)
+
+    def run_apart() -> dict[str, Any]:
+        fresh_network_namespace()
+        return measure(small, lambda _line: None)
+
+    found = in_own_thread(run_apart)
+    assert (list(found["weightless_seconds"]), found["survivors"], found["wrongly_out"]) == (["4"], 1, 0)
+    assert figures.of_requests(found)["outcomes"]["ok"] > 50

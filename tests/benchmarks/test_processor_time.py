@@ -1,10 +1,9 @@
-"""Processor time counts the work of an interval, and neither waiting nor the work before or after it."""
+"""The processor time of another process."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,7 +11,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[2]))  # benchmarks are no part of what is installed
 
-from benchmarks.processor_time import ProcessorTimes
+from benchmarks.processor_time import used_seconds
 
 # The work is done in a thread, because a daemon's other threads must count too.
 WORKER = """
@@ -45,20 +44,14 @@ def work(process: subprocess.Popen[bytes]) -> None:
     process.stdout.readline()
 
 
-def test_only_the_work_until_the_given_end_counts(worker: subprocess.Popen[bytes]) -> None:
-    began = time.time_ns() / 1e9
-    with ProcessorTimes([worker.pid]) as times:
-        work(worker)
-        end = time.time_ns() / 1e9
+def test_the_work_of_all_threads_counts(worker: subprocess.Popen[bytes]) -> None:
+    before = used_seconds(worker.pid)
     work(worker)
-    assert times.mean_until(began) == 0
-    assert times.mean_until(end) == pytest.approx(0.1, abs=0.04)
-    assert times.mean_until(time.time_ns() / 1e9) is None
+    assert used_seconds(worker.pid) - before == pytest.approx(0.1, abs=0.04)
 
 
 def test_there_is_no_figure_if_a_process_has_ended(worker: subprocess.Popen[bytes]) -> None:
-    with ProcessorTimes([worker.pid]) as times:
-        worker.kill()
-        worker.wait()
-        end = time.time_ns() / 1e9
-    assert times.mean_until(end) is None
+    worker.kill()
+    worker.wait()
+    with pytest.raises(OSError, match="Invalid argument"):
+        used_seconds(worker.pid)
