@@ -81,7 +81,8 @@ def test_a_failover_resets_all_clients_of_the_old_primary_and_no_others(host, st
     role = host.serve(FIRST, version, role_port)
     check = f'check = {{ kind = "tcp", port = {role_port}, interval = "500ms", timeout = "3s" }}'
     host.claim(version, port, (FIRST, SECOND), f'{check}\nwhen_all_fail = "refuse"\ncut_connections = true')
-    until(lambda: host.who(version, port) == BOTH[:1] * 2)
+    # IPVS does not wait for the packet filter. So with iptables, a new VIP opens to the host's own clients before any others.
+    until(lambda: host.who(version, port, (HOST, CONTAINER)) == BOTH[:1] * 2)
     waiting = [connect(host, stack, node, version, port) for node in (HOST, CONTAINER, OUTSIDE) * 10]
     others = [connect(host, stack, HOST, version, other_port) for _ in BOTH]
 
