@@ -96,6 +96,7 @@ class HostStates:
             returned=returned,
             unattended=frozenset(host for host in answering if probed[host].has_lasted),
             probed=probed,
+            # The probes of a host that has lost its backends end by the clock, which no news would show.
             again_at=inf if all(host in self._table.agents for host in probed) else now + DEAD_SECONDS,
         )
 

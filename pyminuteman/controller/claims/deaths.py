@@ -2,7 +2,7 @@
 
 1. A death counts from when it was found, and lasts until the node is heard again. Another machine may have the address by then.
 2. Its time is part of the node's absence. So it outlasts the nodes that saw it, which may themselves be replaced every day.
-3. A host that was seen running without its daemon is dead only while it stays silent. Its daemon could never end a death.
+3. A host that was seen running without its daemon has no node to be heard. So any answer ends its death, unless that is old.
 """
 
 from __future__ import annotations
