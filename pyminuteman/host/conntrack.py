@@ -1,14 +1,20 @@
-"""Sockets of netfilter's netlink family, and deleting conntrack entries through them. Calls block."""
+"""Sockets of netfilter's netlink family, and changes to conntrack entries through them. Calls block."""
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from errno import ENOENT, ETIME
+from typing import Final
 
 from pyminuteman.host import netlink, nfnetlink
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.nfnetlink import Flow, RawEndpoint
+
+_KEPT_SECONDS: Final = 70
+"""IPVS counts a reset handshake for 60 s, and its timers fire up to an eighth late."""
+_MODULE: Final = "modprobe nf_conntrack_netlink"
 
 
 def open_netfilter(netns: str | None) -> socket.socket:
@@ -49,7 +55,7 @@ def delete_flows(
             return [flow for flow in stale if _delete(netfilter, flow, unanswered=unanswered)]
     except OSError as error:
         reason = f"its entries cannot be deleted, so some flows stay with a backend that is out: {error.strerror or error}"
-        raise HostSetupError("conntrack", reason, "modprobe nf_conntrack_netlink") from error
+        raise HostSetupError("conntrack", reason, _MODULE) from error
 
 
 def _delete(netfilter: socket.socket, flow: Flow, *, unanswered: bool) -> bool:
@@ -61,3 +67,32 @@ def _delete(netfilter: socket.socket, flow: Flow, *, unanswered: bool) -> bool:
                 return False
         netlink.ask(netfilter, nfnetlink.delete_flow(flow))
     return True
+
+
+def keep_reset_handshakes(connections: Iterable[tuple[RawEndpoint, RawEndpoint]], netns: str | None = None) -> None:
+    """Make conntrack remember half-open checks for as long as IPVS counts them, so that a drain can tell them from clients.
+
+    Each is given by its client and its VIP. Conntrack would forget it after 10 s. IPVS deletes the entry together with its own
+    (``ip_vs_conn_drop_conntrack`` in ip_vs_nfct.c).
+
+    Raises:
+        HostSetupError: The kernel refused, or did not answer.
+    """
+    try:
+        with open_netfilter(netns) as netfilter:
+            for client, target in connections:
+                _keep(netfilter, client, target)
+    except OSError as error:
+        reason = f"conntrack cannot keep them, so they can hold a drain on a busy host for a minute: {error.strerror or error}"
+        raise HostSetupError("conntrack", reason, _MODULE) from error
+
+
+def _keep(netfilter: socket.socket, client: RawEndpoint, target: RawEndpoint) -> None:
+    try:
+        for payload in netlink.ask(netfilter, nfnetlink.get_connection(client, target)):
+            entry = nfnetlink.tcp_entry_of(payload)
+            if entry is not None and entry.is_reset_handshake:  # otherwise the client may have used its port again
+                netlink.ask(netfilter, nfnetlink.set_timeout(entry.flow, _KEPT_SECONDS))
+    except OSError as error:
+        if error.errno not in {ENOENT, ETIME}:  # the entry has gone, or is going (ctnetlink_change_timeout)
+            raise

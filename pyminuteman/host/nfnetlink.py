@@ -11,7 +11,7 @@ from enum import IntEnum
 from struct import Struct
 from typing import Final, NamedTuple
 
-from pyminuteman.addresses import IPV4, IPV6, format_address, parse_address
+from pyminuteman.addresses import IPV4, IPV6, address_family, format_address, parse_address
 from pyminuteman.host.netlink import ACKNOWLEDGE, DUMP, NESTED, attribute, attributes, message
 
 CONNTRACK: Final = 1 << 8
@@ -20,13 +20,16 @@ LOG: Final = 4 << 8
 """The subsystems, as the high byte of a message's type."""
 _SUBHEADER: Final = Struct(">BBH")
 
-_CT_GET, _CT_DELETE, _CT_GET_STATS = 1, 2, 5
+_CT_NEW, _CT_GET, _CT_DELETE, _CT_GET_STATS = 0, 1, 2, 5
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE, _FILTER, _STATUS_MASK = 1, 2, 3, 12, 18, 25, 26
 _PROTOCOL_INFO, _TIMEOUT = 4, 7
 _TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
 _TCP: Final = 6
 _ASSURED: Final = 1 << 2
 _SEEN_REPLY: Final = 1 << 1
+_TCP_STATE, _TCP_CLIENT_FLAGS = 1, 4
+_HAS_SENT_FIN, _PICKED_UP = 0x04, 0x08
+"""IP_CT_TCP_FLAG_CLOSE_INIT, and IP_CT_TCP_FLAG_BE_LIBERAL, which ``tcp_new`` sets if it has missed the handshake."""
 _BY_SOURCE_ADDRESS, _BY_PROTOCOL, _BY_SOURCE_PORT = 1 << 0, 1 << 3, 1 << 4
 """The flags CTA_FILTER_F_* of ``net/netfilter/nf_internals.h``. Each flag for a destination follows that for the source."""
 _FLAGS: Final = Struct("=I")
@@ -64,7 +67,7 @@ class TCPState(IntEnum):
     NONE, SYN_SENT, SYN_RECV, ESTABLISHED, FIN_WAIT, CLOSE_WAIT, LAST_ACK, TIME_WAIT, CLOSE, SYN_SENT2 = range(10)
 
 
-IN_TIME_WAIT: Final = attribute(1, bytes((TCPState.TIME_WAIT,)))
+IN_TIME_WAIT: Final = attribute(_TCP_STATE, bytes((TCPState.TIME_WAIT,)))
 """The attribute that a TCP entry has in that state."""
 
 
@@ -75,6 +78,11 @@ class TCPEntry(NamedTuple):
     state: TCPState
     seconds_left: int
     was_established: bool
+
+    @property
+    def is_reset_handshake(self) -> bool:
+        """Whether a reset took the place of the handshake's last packet, as in a balancer's half-open check."""
+        return self.state is TCPState.CLOSE and not self.was_established
 
 
 def request(kind: int, body: bytes, *, flags: int = 0, family: int = 0, number: int = 0) -> bytes:
@@ -159,8 +167,11 @@ def tcp_entry_of(payload: bytes) -> TCPEntry | None:
     flow, tcp = flow_of(entry), attributes(entry.get(_PROTOCOL_INFO, b"")).get(1)
     if flow is None or tcp is None:
         return None
-    status = int.from_bytes(entry[_STATUS])
-    return TCPEntry(flow, TCPState(attributes(tcp)[1][0]), int.from_bytes(entry.get(_TIMEOUT, b"")), bool(status & _ASSURED))
+    details = attributes(tcp)
+    was_established = bool(int.from_bytes(entry[_STATUS]) & _ASSURED)
+    if details[_TCP_CLIENT_FLAGS][0] & (_HAS_SENT_FIN | _PICKED_UP):  # such an entry may never become assured
+        was_established = True
+    return TCPEntry(flow, TCPState(details[_TCP_STATE][0]), int.from_bytes(entry.get(_TIMEOUT, b"")), was_established)
 
 
 def count_flows() -> bytes:
@@ -170,13 +181,31 @@ def count_flows() -> bytes:
 
 def get_flow(flow: Flow) -> bytes:
     """Encode a request for the present state of an entry that :func:`flow_of` has decoded."""
-    family = IPV6 if ":" in flow.target[0] else IPV4
-    return request(CONNTRACK | _CT_GET, flow.identity, flags=ACKNOWLEDGE, family=family)
+    return _request_about(flow, _CT_GET)
+
+
+def get_connection(client: RawEndpoint, target: RawEndpoint) -> bytes:
+    """Encode a request for the entry of a TCP connection."""
+    source, source_port, destination, destination_port = pack_ends(client, target)
+    family = address_family(target[0])
+    first = 1 if family == IPV4 else 3
+    addresses = attribute(first, source) + attribute(first + 1, destination)
+    ports = attribute(1, bytes((_TCP,))) + attribute(2, source_port) + attribute(3, destination_port)
+    parts = attribute(_TUPLE_IP | NESTED, addresses) + attribute(_TUPLE_PROTOCOL | NESTED, ports)
+    return request(CONNTRACK | _CT_GET, attribute(_ORIGINAL | NESTED, parts), flags=ACKNOWLEDGE, family=family)
+
+
+def set_timeout(flow: Flow, seconds: int) -> bytes:
+    """Encode a request to let an entry expire after this time. Without NLM_F_CREATE, it never adds one."""
+    return _request_about(flow, _CT_NEW, attribute(_TIMEOUT, seconds.to_bytes(4)))
 
 
 def delete_flow(flow: Flow) -> bytes:
     """Encode a request to delete an entry that :func:`flow_of` has decoded."""
     if not flow.identity:  # ctnetlink_del_conntrack takes a request without a tuple for one to flush the table
         raise ValueError("this flow does not come from the kernel")
-    family = IPV6 if ":" in flow.target[0] else IPV4
-    return request(CONNTRACK | _CT_DELETE, flow.identity, flags=ACKNOWLEDGE, family=family)
+    return _request_about(flow, _CT_DELETE)
+
+
+def _request_about(flow: Flow, kind: int, more: bytes = b"") -> bytes:
+    return request(CONNTRACK | kind, flow.identity + more, flags=ACKNOWLEDGE, family=address_family(flow.target[0]))

@@ -57,11 +57,9 @@ def _track(rows: Rows, found: dict[RowKey, Tracked]) -> None:
         _list(family, wanted)
     # The counters come last. A connection that ends meanwhile would otherwise seem to be missing.
     with NetlinkBackend() as table:
-        forgets_idle = _timeout(TCPState.ESTABLISHED) < table.timeouts().tcp
         for key in {rows[row][0] for row in found}:
             for destination, numbers in table.statistics(key)[key].destinations.items():
                 if tracked := found.get((key.packed, destination.key)):
-                    tracked.has_checks &= not forgets_idle  # what conntrack lacks may then be an idle connection
                     tracked.counted = numbers.connections
 
 
@@ -85,12 +83,13 @@ def _list(family: int, wanted: dict[Ends, Tracked]) -> None:
 
 
 def _note(tracked: Tracked, entry: nfnetlink.TCPEntry, timeouts: dict[TCPState, int]) -> None:
-    if entry.state is TCPState.CLOSE:
-        tracked.ended += 1
-        tracked.has_checks |= not entry.was_established
-        return
     state, seconds = entry.state.name, entry.seconds_left
-    if entry.state in timeouts:  # IPVS has one state for both halves of the handshake
+    if entry.is_reset_handshake:  # IPVS has ignored the reset, but nothing more can follow
+        state, seconds = "SYN_RECV", 0
+    elif entry.state is TCPState.CLOSE:
+        tracked.ended += 1
+        return
+    elif entry.state in timeouts:  # IPVS has one state for both halves of the handshake
         state, seconds = "SYN_RECV", HANDSHAKE_SECONDS - (timeouts[entry.state] - seconds)
     flow = entry.flow
     tracked.open.append(Connection("TCP", *flow.client, *flow.target, *flow.server, state, seconds))

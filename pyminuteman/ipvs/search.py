@@ -30,10 +30,6 @@ LINES_MAX: Final = 50_000
 """A longer list is never read to its end."""
 _SHORT_SECONDS: Final = 0.05
 """Of processor time. All namespaces share one table, so even a short list is slow beside a busy namespace."""
-_EXACT_LINES: Final = 10_000
-"""Up to this length, the list can tell abandoned checks from lost connections within a second."""
-_CHECK_SECONDS: Final = 70.0
-"""How long IPVS may count a check that conntrack has shown."""
 _READING_SECONDS: Final = 1.0
 
 
@@ -45,7 +41,7 @@ class Found:
     tracked: set[RowKey] = field(default_factory=set)
     """The destinations of which conntrack has given all."""
     presumed: set[RowKey] = field(default_factory=set)
-    """Those of them whose missing connections are taken for checks or ended ones. The list may still show a client's."""
+    """Those of them that lack a few inactive connections. Only the list can show that none of those is half closed."""
     has_read_all: bool = False
     """Whether the list of IPVS was read to its end for the others."""
 
@@ -65,7 +61,6 @@ class ConnectionSearch:
         self._backend = backend
         self._clock = clock
         self._track: Callable[[Rows], Mapping[RowKey, Tracked]] | None = getattr(backend, "tracked_connections", None)
-        self._checked_at: dict[RowKey, float] = {}
 
     @property
     def has_conntrack(self) -> bool:
@@ -110,7 +105,7 @@ class ConnectionSearch:
             lines: A lazy reading of the list, which raises TimeoutError to give up. The default does so after a second.
             is_enough: For a caller that only asks whether a destination is in use: whether this connection shows that.
         """
-        found = self._in_conntrack(rows, entries)
+        found = self._in_conntrack(rows)
         unknown = {row: rows[row] for row in rows.keys() - found.tracked}
         if is_enough is not None:
             if entries > LINES_MAX:  # a part of the list could not show that a destination is unused
@@ -124,21 +119,16 @@ class ConnectionSearch:
                 _read(self._timed_lines() if lines is None else lines, unknown, found, is_enough)
         return found
 
-    def _in_conntrack(self, rows: Rows, entries: int) -> Found:
+    def _in_conntrack(self, rows: Rows) -> Found:
         found = Found({row: [] for row in rows})
         if self._track is None:
             return found
-        now = self._clock()
-        checked_at = {row: at for row, at in self._checked_at.items() if now - at < _CHECK_SECONDS}
         for row, tracked in self._track(rows).items():
             found.connections[row] = tracked.open
-            if tracked.has_checks:
-                checked_at[row] = now
-            if tracked.is_complete(had_checks=row in checked_at and entries > _EXACT_LINES):
+            if tracked.is_complete():
                 found.tracked.add(row)
-                if not tracked.is_complete(had_checks=False, inactive_share=1.0):
+                if not tracked.is_complete(inactive_share=1.0):
                     found.presumed.add(row)
-        self._checked_at = checked_at  # replaced, because another thread may be reading it
         return found
 
     def _timed_lines(self) -> Iterator[str]:

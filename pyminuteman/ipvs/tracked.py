@@ -32,17 +32,12 @@ class Tracked:
     open: list[Connection] = field(default_factory=list)
     """The connections that have not ended, in the terms of IPVS."""
     ended: int = 0
-    has_checks: bool = False
-    """Whether a handshake was reset, as a balancer's check does it."""
     counted: Connections | None = None
     """The counters of IPVS after the listing; None if that was cut short."""
 
-    def is_complete(self, *, had_checks: bool, inactive_share: float = _INACTIVE_SHARE) -> bool:
-        """With ``had_checks``, the active connections that conntrack lacks are taken for checks, which it forgets sooner."""
+    def is_complete(self, *, inactive_share: float = _INACTIVE_SHARE) -> bool:
         if self.counted is None:
             return False
         if len(self.open) + self.ended < int(inactive_share * self.counted.inactive + 0.5):
             return False
-        if had_checks:
-            return True
         return sum(connection.state in ACTIVE_STATES for connection in self.open) >= self.counted.active

@@ -37,9 +37,10 @@ class Firewall:
     slot = 0
     carriers = SimpleNamespace(error="")
 
-    def __init__(self, quiet: socket.socket, no_samples: socket.socket) -> None:
+    def __init__(self, quiet: socket.socket, no_samples: socket.socket, no_checks: socket.socket) -> None:
         self.fileno = quiet.fileno
         self.samples = no_samples
+        self.checks = no_checks
         self.retried: set[str] = set()
         self.hairpins: set[str] = set()
         self.conntrack = "1"
@@ -86,8 +87,8 @@ class Firewall:
 @asynccontextmanager
 async def keeping() -> AsyncIterator[Firewall]:
     quiet, other = socket.socketpair()
-    with quiet, other, pytest.MonkeyPatch.context() as patch:
-        firewall = Firewall(quiet, other)
+    with quiet, other, other.dup() as third, pytest.MonkeyPatch.context() as patch:
+        firewall = Firewall(quiet, other, third)
         patch.setattr(second_chance, "Listener", lambda *_: firewall)
         patch.setattr(second_chance, "RetryFilter", lambda *_: firewall)
         patch.setattr(second_chance, "read_sysctl", lambda *_: firewall.conntrack)

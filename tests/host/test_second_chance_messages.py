@@ -168,7 +168,7 @@ def test_slots_share_no_label_and_no_log_group() -> None:
     texts = [rules.nft_install(slot, SERVICES) for slot in rules.SLOTS]
     labels = [int(label) for text in texts for label in set(re.findall(r"ct label set (\d+)", text))]
     groups = [int(group) for text in texts for group in set(re.findall(r"log group (\d+)", text))]
-    assert (sorted(labels), sorted(groups)) == (list(range(96, 112)), list(range(61420, 61436)))
+    assert (sorted(labels), sorted(groups)) == (list(range(96, 112)), list(range(61420, 61444)))
 
 
 def test_version_0_2_0_can_replace_and_remove_what_a_killed_process_has_left() -> None:

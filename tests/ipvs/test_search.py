@@ -44,6 +44,11 @@ def answer(*states, active=0, inactive=0, **more):
     return Tracked(list(connections), counted=Connections(active, inactive), **more)
 
 
+def with_checks(count, tracked):
+    checks = parse_connections(line(1000 + port, "SYN_RECV") for port in range(count))
+    return replace(tracked, open=tracked.open + [replace(check, expires_seconds=0) for check in checks])
+
+
 def test_new_connections_move_while_the_search_goes_on():
     host = BusyHost(answer("ESTABLISHED", active=1))
     host.may_answer.clear()
@@ -92,11 +97,11 @@ def test_only_a_complete_answer_ends_the_drain_of_a_removed_destination(tracked,
 @pytest.mark.parametrize(
     ("tracked", "others", "is_awaited"),
     [
-        pytest.param(answer(active=30, has_checks=True), 100_000, False, id="checks"),
-        pytest.param(answer("ESTABLISHED", active=30, has_checks=True), 100_000, True, id="checks and a client"),
+        pytest.param(with_checks(30, answer(active=30)), 100_000, False, id="checks"),
+        pytest.param(with_checks(30, answer("ESTABLISHED", active=31)), 100_000, True, id="checks and a client"),
         pytest.param(answer(active=1), 100_000, True, id="flushed"),
-        pytest.param(Tracked(has_checks=True), 100_000, True, id="cut short"),
-        pytest.param(answer(active=30, has_checks=True), 5000, True, id="the list knows better"),
+        pytest.param(Tracked(), 100_000, True, id="cut short"),
+        pytest.param(with_checks(30, answer(active=31)), 100_000, True, id="checks and a flushed client"),
     ],
 )
 def test_what_the_drain_of_a_cluster_waits_for(tracked, others, is_awaited):
@@ -106,7 +111,7 @@ def test_what_the_drain_of_a_cluster_waits_for(tracked, others, is_awaited):
 
 
 def test_checks_do_not_hide_a_client_that_only_the_list_has():
-    host, drained = BusyHost(answer(active=30, has_checks=True), others=20_000), replace(LEAVES, weight=0)
+    host, drained = BusyHost(with_checks(30, answer(active=31)), others=20_000), replace(LEAVES, weight=0)
     host.connections.append(line(1))
     host.converge(STAYS, drained)
     assert host.table.statistics_for_drains()[WEB.key].destinations[drained].connections.active

@@ -1,6 +1,7 @@
 """A host whose list of connections is too long to read fails over, retries and drains like an idle one."""
 
 import contextlib
+import re
 import socket
 import struct
 import subprocess
@@ -11,6 +12,9 @@ import pytest
 
 from benchmarks.busy_host import busy
 from pyminuteman import Destination, ServiceKey
+from pyminuteman.addresses import address_family, format_endpoint
+from pyminuteman.host import netlink, nfnetlink
+from pyminuteman.host.conntrack import open_netfilter
 from pyminuteman.host.doctor.limits import check_buckets
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.tracked_connections import TrackingBackend
@@ -65,8 +69,8 @@ def server_of(client):
     return client.recv(99).decode()
 
 
-def first_row(host, port):
-    key = ServiceKey.tcp(VIPS[4], port)
+def first_row(host, version, port):
+    key = ServiceKey.tcp(VIPS[version], port)
     with host.cluster.table(HOST) as table:
         return next(iter(table.statistics(key)[key].destinations.items()))
 
@@ -98,7 +102,7 @@ def test_a_failover_resets_all_clients_of_the_old_primary_and_no_others(host, st
 
 def test_no_connection_fails_when_a_backend_is_killed(host):
     port, first = two_backends(host)
-    until(lambda: f". {port}" in host.run(HOST, "nft", "list", "table", "inet", "minuteman_retry"))
+    until(lambda: is_watched(host, port))
     first.close()
     assert host.who(4, port, (HOST, CONTAINER, OUTSIDE) * 2) == BOTH[1:] * 6
 
@@ -123,15 +127,49 @@ def test_a_frozen_backend_is_passed_over(host, stack):
     until(is_passed_over, lambda: str(Counter(outcomes)))
 
 
-def test_a_drain_waits_for_a_client_but_not_for_a_balancers_checks(host, stack):
-    port, _ = two_backends(host)
-    clients = {server_of(client): client for client in (connect(host, stack, OUTSIDE, 4, port) for _ in BOTH)}
-    backend = f"{host.address(FIRST, 4)}:{port}"
-    for _ in range(10):
-        with host.socket(OUTSIDE, 4) as check:  # like HAProxy's: a reset takes the place of the handshake's last packet
+def reset(client):
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    client.close()
+
+
+def send_checks(host, version, port):
+    """Like HAProxy's: a reset takes the place of the handshake's last packet. Each backend gets one from each place."""
+    for node in (HOST, CONTAINER, OUTSIDE) * 2:
+        with host.socket(node, version) as check:
             check.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-            check.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            check.connect((VIPS[4], port))
+            check.connect((VIPS[version], port))
+            reset(check)
+
+
+def entries(host, version, port):
+    """What conntrack has of the first backend."""
+    ends = nfnetlink.pack_ends((VIPS[version], port), (host.address(FIRST, version), port))
+    request = nfnetlink.list_connections(address_family(VIPS[version]), [ends], by_server=False)
+    with open_netfilter(host.cluster.netns(HOST)) as netfilter:
+        listed = map(nfnetlink.tcp_entry_of, netlink.ask(netfilter, request))
+    return [entry for entry in listed if entry.flow.server == (host.address(FIRST, version), port)]
+
+
+def forget(host, version, port, client):
+    """Delete a client's entry, as a flush does."""
+    (flow,) = (entry.flow for entry in entries(host, version, port) if entry.flow.client == client.getsockname()[:2])
+    with open_netfilter(host.cluster.netns(HOST)) as netfilter:
+        netlink.ask(netfilter, nfnetlink.delete_flow(flow))
+
+
+def is_watched(host, port):
+    listings = "nft list table inet minuteman_retry; for kind in nft legacy; do iptables-$kind-save; ip6tables-$kind-save; done"
+    return re.search(rf"(\.|--ctorigdstport) {port}\b", host.run(HOST, "sh", "-c", f"{listings}; true"))
+
+
+@pytest.mark.iptables
+@pytest.mark.parametrize("version", VIPS)
+def test_a_drain_waits_for_a_client_but_not_for_a_balancers_checks(host, stack, version):
+    port, _ = two_backends(host, version)
+    until(lambda: is_watched(host, port))
+    clients = {server_of(client): client for client in (connect(host, stack, OUTSIDE, version, port) for _ in BOTH)}
+    client, backend = clients[BOTH[0]], format_endpoint(host.address(FIRST, version), port)
+    send_checks(host, version, port)
     host.cluster.post(HOST, "/v1/drain", {"backend": backend})
 
     def wait(seconds):
@@ -139,10 +177,36 @@ def test_a_drain_waits_for_a_client_but_not_for_a_balancers_checks(host, stack):
         return subprocess.run([sys.executable, "-m", "pyminuteman", *words], check=False, timeout=PATIENCE_SECONDS).returncode
 
     assert wait("3s") != 0
-    assert server_of(clients[BOTH[0]]) == BOTH[0]
-    clients[BOTH[0]].close()
+    forget(host, version, port, client)
+    assert wait("7s") != 0  # by its end, conntrack alone would have forgotten the checks too
+    reset(client)
     assert wait("30s") == 0
-    assert first_row(host, port)[1].connections.active, "IPVS still counts the checks"
+    assert first_row(host, version, port)[1].connections.active, "IPVS still counts the checks"
+
+
+def test_no_other_reset_connection_passes_for_a_check(host, stack):
+    """IPVS does not count those as active, so each would make up for a client that conntrack has lost."""
+    port = host.new_port()
+    with host.cluster.namespaces.inside(FIRST):
+        server = stack.enter_context(socket.create_server(("", port)))
+    server.settimeout(PATIENCE_SECONDS)
+    host.claim(4, port, (FIRST,), 'check = ""')
+    until(lambda: is_watched(host, port))
+
+    picked_up = connect(host, stack, OUTSIDE, 4, port)
+    stack.enter_context(server.accept()[0])
+    forget(host, 4, port, picked_up)
+    picked_up.sendall(b"?")
+    until(lambda: any(entry.flow.has_reply for entry in entries(host, 4, port)))
+    reset(picked_up)
+    with host.socket(OUTSIDE, 4) as hasty:  # its FIN is the handshake's last packet
+        hasty.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+        hasty.connect((VIPS[4], port))
+    reset(server.accept()[0])
+
+    until(lambda: [entry.state.name for entry in entries(host, 4, port)] == ["CLOSE"] * 2)
+    assert not any(entry.is_reset_handshake for entry in entries(host, 4, port))
+    assert not first_row(host, 4, port)[1].connections.active
 
 
 @pytest.mark.parametrize("nodes", [(FIRST,), (FIRST, SECOND)], ids=["one", "two"])
@@ -160,7 +224,7 @@ def test_conntrack_is_asked_in_another_namespace_and_for_both_families_at_once(h
     for row in rows:
         assert [connection.state for connection in found[row].open] == ["ESTABLISHED"] * 2
         assert found[row].ended
-        assert found[row].is_complete(had_checks=False)
+        assert found[row].is_complete()
 
 
 def test_doctor_advises_more_buckets(host):

@@ -224,7 +224,7 @@ class TestBusyHost:
         busy_host.test_conntrack_is_asked_in_another_namespace_and_for_both_families_at_once(host, stack, nodes)
 
     def test_a_drain_waits_for_a_client_but_not_for_checks(self, host, stack):
-        busy_host.test_a_drain_waits_for_a_client_but_not_for_a_balancers_checks(host, stack)
+        busy_host.test_a_drain_waits_for_a_client_but_not_for_a_balancers_checks(host, stack, 4)
 
 
 def test_a_second_daemon_learns_a_vip_which_outlasts_it(host):

@@ -3,7 +3,7 @@
 A refusal is *queued*: the kernel holds the packet until we let it pass or drop it. A repeated SYN is only *logged*, so that we
 never delay it. Our own nudges pass through the queue too (:mod:`~pyminuteman.host.second_chance.carriers`).
 
-Samples are logged to a socket of their own, so that they cannot crowd refusals out.
+Samples and half-open checks are logged to sockets of their own, so that they cannot crowd refusals out.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pyminuteman.host.netlink import ACKNOWLEDGE, DATAGRAM_MAX_BYTES, ask, attri
 from pyminuteman.host.nfnetlink import LOG, QUEUE
 from pyminuteman.host.second_chance.carriers import Carriers
 from pyminuteman.host.second_chance.packets import COPY_BYTES, Attempt, Segment, attempt_of, is_icmp, segment_of
-from pyminuteman.host.second_chance.rules import SLOTS, STEP, queue_number, sample_group
+from pyminuteman.host.second_chance.rules import SLOTS, STEP, check_group, queue_number, sample_group
 
 QUEUED_MAX: Final = 512
 """Further refusals pass at once. This also limits how many clients a frozen process can delay."""
@@ -58,15 +58,15 @@ class Failure(NamedTuple):
 
 
 class SampleReader:
-    """Reads the samples of one slot. Opening blocks; the methods do not.
+    """Reads the packets of one log group. Opening blocks; the methods do not.
 
     Attributes:
         overflows: How often the socket's buffer was full, so that samples were lost.
     """
 
-    def __init__(self, netns: str | None, slot: int) -> None:
+    def __init__(self, netns: str | None, group: int) -> None:
         self.overflows = 0
-        self._socket = _bound(netns, sample_group(slot), [(_LOG_CONFIG, _LOG)])
+        self._socket = _bound(netns, group, [(_LOG_CONFIG, _LOG)])
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -92,6 +92,7 @@ class Listener:
         overflows: How often the socket's buffer was full, so that reports were lost.
         carriers: Sends nudges, which leave with the next :meth:`receive`.
         samples: Reads the samples of the same slot.
+        checks: Reads the resets that end a balancer's half-open checks.
 
     Raises:
         HostSetupError: The kernel lacks a module, or all slots are taken.
@@ -104,7 +105,9 @@ class Listener:
                 with ExitStack() as undo:
                     self._socket = _bound(netns, queue_number(slot), [(_LOG_CONFIG, _LOG), (_QUEUE_CONFIG, _QUEUE)])
                     undo.callback(self._socket.close)
-                    self.samples = SampleReader(netns, slot)
+                    self.samples = SampleReader(netns, sample_group(slot))
+                    undo.callback(self.samples.close)
+                    self.checks = SampleReader(netns, check_group(slot))
                     undo.pop_all()
             except PermissionError:  # also the kernel's answer if another process has this number
                 continue
@@ -124,6 +127,7 @@ class Listener:
         """Stop listening. From then on the rules let everything pass."""
         self._socket.close()
         self.samples.close()
+        self.checks.close()
 
     def receive(self) -> list[Failure]:
         """The reports that are waiting, up to a limit."""

@@ -15,6 +15,8 @@ The refusal of IPVS itself always passes, because no other backend could take th
 
 The same chains sample connections (:mod:`~pyminuteman.host.second_chance.sampling`).
 
+A client's reset of a handshake is logged for drains (:func:`~pyminuteman.host.conntrack.keep_reset_handshakes`).
+
 The carriers of our own nudges are queued too (:mod:`~pyminuteman.host.second_chance.carriers`).
 
 The rules belong to the process that listens, and are apart from those of host set-up: a kernel that lacks one of their modules
@@ -46,6 +48,7 @@ IPTABLES_MODULES: Final = (
 )
 _REFUSALS_PER_SECOND: Final = 1000
 _SYNS_PER_SECOND: Final = 100
+_CHECKS_PER_SECOND: Final = 200
 _REMEMBER_SECONDS: Final = 6
 """Longer than any client waits before it repeats its SYN for the first time: 1 s by RFC 6298, and 3 s before it."""
 _REMEMBERED_MAX: Final = 16384
@@ -70,6 +73,11 @@ def queue_number(slot: int) -> int:
 def sample_group(slot: int) -> int:
     """The number of the log group of a slot's samples."""
     return queue_number(slot) + len(SLOTS)
+
+
+def check_group(slot: int) -> int:
+    """The number of the log group of the half-open checks that balancers send to a slot's services."""
+    return sample_group(slot) + len(SLOTS)
 
 
 def _of_tcp(services: Collection[RawEndpoint], version: int) -> list[RawEndpoint]:
@@ -122,7 +130,8 @@ def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[
     number, syn = queue_number(slot), "tcp flags & (syn | ack | rst) == syn"
     limit = f"limit rate {_REFUSALS_PER_SECOND}/second burst {_REFUSALS_PER_SECOND} packets"
     log = f"limit rate {_SYNS_PER_SECOND}/second burst {_SYNS_PER_SECOND} packets log group {number}"
-    refusals, repeats, sending, sent, answering, errors = [], [], [], [], [], []
+    log_check = f"limit rate {_CHECKS_PER_SECOND}/second burst {_CHECKS_PER_SECOND} packets log group {check_group(slot)}"
+    refusals, repeats, checks, sending, sent, answering, errors = [], [], [], [], [], [], []
     sampling = NftSampling(slot, sample_group(slot))
     for version, ip, icmp, header, unreachable in (
         (4, "ip", "icmp", "icmp", "icmp type destination-unreachable icmp code != frag-needed"),
@@ -139,6 +148,7 @@ def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[
             f"meta l4proto {icmp} {unreachable} ct protocol tcp {ours} {queue}",
         ]
         repeats.append(f"meta l4proto tcp {ours} {log}")
+        checks.append(f"tcp flags & rst == rst {ip} daddr . tcp dport @services{version} {log_check}")
         # A local client's SYN passes the output hook twice. The second time, IPVS has addressed it to the backend.
         # TCP's header comes before conntrack's port: a listing omits "l4proto tcp", and would otherwise not load.
         client, chosen = f"{ip} saddr . tcp sport", f"{ip} daddr . tcp dport != @services{version} {ours}"
@@ -160,6 +170,7 @@ def _nft_chains(slot: int, services: Collection[RawEndpoint]) -> dict[str, list[
         "opening": [
             f"{syn} ct status & (confirmed | seen-reply) == confirmed goto repeats",
             "ct direction reply goto refusals",
+            *checks,
         ],
         "input": ['iif "lo" accept', *arriving],  # what comes in over lo has been seen in the output hook
         "forward": arriving,
@@ -210,6 +221,11 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
         icmp, unreachable = "-p ipv6-icmp", "-m icmp6 --icmpv6-type destination-unreachable"
         closed = "-m icmp6 --icmpv6-type port-unreachable"
     syn = "-p tcp --tcp-flags SYN,ACK,RST SYN"
+    check = "-p tcp --tcp-flags RST RST -m conntrack --ctdir ORIGINAL"
+    log_check = (
+        f"-m limit --limit {_CHECKS_PER_SECOND}/second --limit-burst {_CHECKS_PER_SECOND} "
+        f"-j NFLOG --nflog-group {check_group(slot)}"
+    )
     confirmed, unconfirmed = "-m conntrack --ctstatus CONFIRMED", "-m conntrack ! --ctstatus CONFIRMED"
     limit = f"-m limit --limit {_REFUSALS_PER_SECOND}/second --limit-burst {_REFUSALS_PER_SECOND}"
     once = (
@@ -228,6 +244,7 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
             f"{syn} -m ipvs --ipvs {unsent} --set {unsent} --rcheck --hitcount 3 -g {chain}-VIPS",
             f"-p tcp --tcp-flags ACK,RST ACK,RST -m conntrack --ctdir REPLY -g {chain}-VIPS",
             f"{icmp} {unreachable} -m conntrack --ctdir REPLY -g {chain}-VIPS",
+            f"{check} -m ipvs ! --ipvs -g {chain}-VIPS",  # it passes again when IPVS has addressed it to the backend
         ],
         f"{chain}-VIPS": [
             f"-m conntrack --ctproto tcp --ctorigdst {address} --ctorigdstport {port} -g {chain}-REPORT"
@@ -243,6 +260,8 @@ def _iptables_chains(slot: int, version: int, services: Collection[RawEndpoint])
                 f"-j NFLOG --nflog-group {number}"
             ),
             f"{syn} -j RETURN",
+            f"{check} {log_check}",
+            f"{check} -j RETURN",
             # The refusals of IPVS itself. Only refusals come this far, so other packets do not pay for these rules.
             *(
                 f"{icmp} {closed} -m conntrack --ctreplsrc {address} --ctreplsrcport {port} -j RETURN"
