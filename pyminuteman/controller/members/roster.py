@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from pyminuteman.addresses import Endpoint, NodeId
@@ -61,8 +61,11 @@ def roster_of(
     return roster
 
 
-def displaced(me: Record, members: Iterable[Member]) -> frozenset[NodeId]:
+def displaced(me: Record, members: Collection[Member]) -> frozenset[NodeId]:
     """The absent members at whose endpoints a node of another name has been heard since."""
+    endpoints = {member.record.endpoint for member in members} - {me.endpoint}
+    if len(endpoints) == len(members):
+        return frozenset()  # as nearly always, which saves the search
     names = {me.endpoint: me.name}
     found = set()
     for member in sorted(members, key=lambda one: (one.status is not MemberStatus.ALIVE, -one.since)):
