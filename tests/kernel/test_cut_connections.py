@@ -20,6 +20,11 @@ MORE = (
 )
 
 
+def count_passed(cluster: DaemonCluster) -> int:
+    checks = [row["last_check"] for vip in cluster.ask(HOST, "/v1/backends")["vips"] for row in vip["backends"]]
+    return sum(check["passed"] for check in checks if check)
+
+
 def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(
@@ -33,6 +38,8 @@ def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: 
                 roles.append((node, host.serve(node, version, CHECK_PORT)))
             host.claim(version, PORT, (FIRST, SECOND), MORE)
         cluster.start([HOST])
+        # Until then, the backend that passes first can be used alone, even after both have served.
+        cluster.wait_until(lambda: count_passed(cluster) == len(roles), "all have passed their first check", 120)
         places = [(node, version) for node in (HOST, CONTAINER, OUTSIDE) for version in VIPS]
         both = [f"n{FIRST}", f"n{SECOND}"]
         until(lambda: all(host.who(version, PORT, (node, node)) == both for node, version in places), "all are served", 120)
