@@ -93,7 +93,7 @@ class ConnectionSearch:
     def in_long_list(
         self,
         rows: Rows,
-        entries: int,
+        entries: int = 0,
         lines: Iterable[str] | None = None,
         is_enough: Callable[[RowKey, Connection], bool] | None = None,
     ) -> Found:
@@ -101,7 +101,7 @@ class ConnectionSearch:
 
         Args:
             rows: The destinations.
-            entries: The result of :meth:`count_entries`.
+            entries: The result of :meth:`count_entries`. It matters only with ``is_enough``.
             lines: A lazy reading of the list, which raises TimeoutError to give up. The default does so after a second.
             is_enough: For a caller that only asks whether a destination is in use: whether this connection shows that.
         """
