@@ -117,6 +117,14 @@ def test_checks_do_not_hide_a_client_that_only_the_list_has():
     assert host.table.statistics_for_drains()[WEB.key].destinations[drained].connections.active
 
 
+def test_the_list_supplies_a_check_that_conntrack_has_forgotten():
+    host, drained = BusyHost(with_checks(30, answer(active=31)), others=20_000), replace(LEAVES, weight=0)
+    without_seconds_left, _ = line(1, "SYN_RECV").rsplit(maxsplit=1)
+    host.connections.append(f"{without_seconds_left} 30")
+    host.converge(STAYS, drained)
+    assert not host.table.statistics_for_drains()[WEB.key].destinations[drained].connections.active
+
+
 def test_a_scheduler_that_cannot_skip_a_weight_of_0_loses_its_destination_at_once():
     host, cut = BusyHost(answer("ESTABLISHED", active=1)), []
     host.table.converge({replace(WEB, scheduler="dh"): [STAYS]}, on_cut=lambda found, _: cut.extend(found))

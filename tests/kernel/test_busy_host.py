@@ -177,6 +177,8 @@ def test_a_drain_waits_for_a_client_but_not_for_a_balancers_checks(host, stack, 
         return subprocess.run([sys.executable, "-m", "pyminuteman", *words], check=False, timeout=PATIENCE_SECONDS).returncode
 
     assert wait("3s") != 0
+    assert server_of(client) == BOTH[0]
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)  # a delayed ACK would bring the entry back
     forget(host, version, port, client)
     assert wait("7s") != 0  # by its end, conntrack alone would have forgotten the checks too
     reset(client)
