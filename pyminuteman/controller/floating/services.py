@@ -32,6 +32,8 @@ def services_at(addresses: Collection[str], state: DesiredState) -> dict[Service
         if key.host not in addresses:
             continue
         for service, rows in resolution.services:
+            if service.key in resolution.host_ports:  # that copy of the service is at the host's own address
+                continue
             is_in_use = any(row.weight for row in rows)
             masqueraded = sorted(Endpoint(row.address, row.port) for row in rows if row.forward is ForwardingMethod.MASQUERADE)
             found[service.key] = FloatingService(

@@ -11,7 +11,8 @@ from pyminuteman.controller.floating.fitness import Fitness, why_hand_over
 from pyminuteman.controller.floating.services import FloatingService, name_of, services_at
 from pyminuteman.ipvs import ForwardingMethod, ServiceKey
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, resolve
 
@@ -69,6 +70,15 @@ def test_two_nodes_never_hand_an_address_back_and_forth() -> None:
 def test_the_order_of_standbys_puts_the_clients_first() -> None:
     order = [FIT, Fitness(is_resting=True), Fitness(is_drained=True), Fitness(broken=WEB), Fitness(forwards=False)]
     assert all(better.handicap < worse.handicap for better, worse in pairwise(order))
+
+
+def test_a_host_port_of_a_floating_vip_is_not_at_the_floating_address() -> None:
+    vip, table = VIP.tcp("192.0.2.10", 80, [Backend("10.0.0.5", 8080)]), DesiredTable()
+    table.replace([Claim(vip)])
+    table.set_host_ports({ServiceKey.tcp("192.0.2.1", 5000): vip.key})
+    state = table.refresh(lambda _: Reach.UP)
+    assert len(state.services) == 2
+    assert list(services_at({"192.0.2.10"}, state)) == [ServiceKey.tcp("192.0.2.10", 80)]
 
 
 def test_a_service_that_fails_open_has_no_working_backend() -> None:
