@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman._system.local_addresses import address_towards
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
 from tests.support.patience import PATIENT_DAEMONS
@@ -62,3 +63,31 @@ def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: 
                 clients[*place, both[0]].recv(99)
             clients[*place, both[1]].sendall(b"who")
             assert clients[*place, both[1]].recv(99).decode() == both[1]
+
+
+def test_the_hosts_own_clients_of_sticky_vips_are_reset(tmp_path: Path) -> None:
+    """They connect from another address than the VIP's, which is guarded too."""
+    settings = {"ipvs.managed": "11.0.0.0/8,198.18.0.0/15,fd01::/16"}
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(DaemonCluster(SIZE, tmp_path, settings=PATIENT_DAEMONS | settings, ipv6=True))
+        host, places = BalancedHost(cluster, stack), []
+        roles = [host.serve(FIRST, version, CHECK_PORT) for version in VIPS]
+        for sticky in ('scheduler = "sh"', 'scheduler = "mh"', "persistence = { timeout = 300 }"):
+            for version in VIPS:
+                port = host.new_port()
+                host.serve(FIRST, version, port)
+                host.claim(version, port, (FIRST,), MORE.replace('scheduler = "rr"', f'{sticky}\nwhen_all_fail = "refuse"'))
+                places.append((version, port))
+        cluster.start([HOST])
+        until(lambda: all(host.who(*place, (CONTAINER,)) == [f"n{FIRST}"] for place in places), "all are served", 120)
+        with cluster.namespaces.inside(HOST):
+            until(lambda: all(address_towards(vip) != vip for vip in VIPS.values()), "the clients have their source")
+
+        clients = [stack.enter_context(host.socket(HOST, version)) for version, _ in places]
+        for client, (version, port) in zip(clients, places, strict=True):
+            client.connect((VIPS[version], port))
+        for role in roles:
+            role.close()
+        for client in clients:
+            with pytest.raises(ConnectionResetError):
+                client.recv(99)

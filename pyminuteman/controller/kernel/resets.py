@@ -11,11 +11,12 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from errno import EACCES
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 import trio
 
+from pyminuteman._system.local_addresses import is_assigned
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.host.errors import HostSetupError
@@ -112,7 +113,7 @@ class Resets:
 
 def _knock(connections: Sequence[Connection]) -> str:
     """Send each client a SYN. Return the last error, if any."""
-    error = ""
+    error, is_local = "", cache(is_assigned)
     for one in connections:
         try:
             with socket.socket(socket.AF_INET6 if ":" in one.virtual else socket.AF_INET) as sock:
@@ -121,7 +122,8 @@ def _knock(connections: Sequence[Connection]) -> str:
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
                 sock.bind((one.virtual, one.virtual_port))
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 0)
-                if one.client == one.virtual:
+                # The mark lets it pass the guard, which covers the VIP and the source address of a sticky VIP's local clients.
+                if one.client == one.virtual or is_local(one.client):
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESET_MARK)
                 with suppress(BlockingIOError, ConnectionRefusedError):
                     sock.connect((one.client, one.client_port))
