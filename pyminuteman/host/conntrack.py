@@ -28,7 +28,7 @@ def load_module(netns: str | None = None) -> None:
         netlink.ask(netfilter, nfnetlink.count_flows())
 
 
-def delete_flows(
+def find_flows(
     family: int,
     protocol: int,
     is_stale: Callable[[Flow], bool],
@@ -37,7 +37,7 @@ def delete_flows(
     unanswered: bool,
     netns: str | None = None,
 ) -> list[Flow]:
-    """Delete the stale entries of these targets, and return them. With ``unanswered``, only those without a reply.
+    """The stale entries of these targets. With ``unanswered``, only those without a reply.
 
     Raises:
         HostSetupError: The kernel refused, or did not answer.
@@ -49,13 +49,29 @@ def delete_flows(
             # Decoding all that a busy host lists would take seconds.
             listed = (payload for payload in listed if ends_of(payload)[:2] in wanted and nfnetlink.IN_TIME_WAIT not in payload)
             flows = filter(None, (nfnetlink.flow_of(nfnetlink.attributes_of_message(payload)) for payload in listed))
-            stale = [
+            return [
                 flow for flow in flows if flow.protocol == protocol and not (unanswered and flow.has_reply) and is_stale(flow)
             ]
-            return [flow for flow in stale if _delete(netfilter, flow, unanswered=unanswered)]
     except OSError as error:
-        reason = f"its entries cannot be deleted, so some flows stay with a backend that is out: {error.strerror or error}"
-        raise HostSetupError("conntrack", reason, _MODULE) from error
+        raise _undeletable(error) from error
+
+
+def delete_flows(flows: Iterable[Flow], *, unanswered: bool, netns: str | None = None) -> list[Flow]:
+    """Delete entries, and return those that are gone. With ``unanswered``, one that has had a reply by now stays.
+
+    Raises:
+        HostSetupError: The kernel refused, or did not answer.
+    """
+    try:
+        with open_netfilter(netns) as netfilter:
+            return [flow for flow in flows if _delete(netfilter, flow, unanswered=unanswered)]
+    except OSError as error:
+        raise _undeletable(error) from error
+
+
+def _undeletable(error: OSError) -> HostSetupError:
+    reason = f"conntrack's entries cannot be deleted, so some flows do not reach a working backend: {error.strerror or error}"
+    return HostSetupError("conntrack", reason, _MODULE)
 
 
 def _delete(netfilter: socket.socket, flow: Flow, *, unanswered: bool) -> bool:

@@ -27,6 +27,8 @@ _TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
 _TCP: Final = 6
 _ASSURED: Final = 1 << 2
 _SEEN_REPLY: Final = 1 << 1
+_SOURCE_NAT, _DESTINATION_NAT = 1 << 4, 1 << 5
+"""IPS_SRC_NAT and IPS_DST_NAT. A rule sets them only if it changes something (nf_nat_setup_info), and IPVS never does."""
 _TCP_STATE, _TCP_CLIENT_FLAGS = 1, 4
 _HAS_SENT_FIN, _PICKED_UP = 0x04, 0x08
 """IP_CT_TCP_FLAG_CLOSE_INIT, and IP_CT_TCP_FLAG_BE_LIBERAL, which ``tcp_new`` sets if it has missed the handshake."""
@@ -51,6 +53,7 @@ class Flow(NamedTuple):
         target: Where the client sends to.
         server: Where replies come from: the backend, once IPVS has chosen one, and otherwise ``target``.
         identity: The attributes that name exactly this entry to the kernel.
+        is_masqueraded: Whether a rule has changed its source, and none its destination.
     """
 
     protocol: int
@@ -59,6 +62,7 @@ class Flow(NamedTuple):
     server: RawEndpoint
     has_reply: bool = False
     identity: bytes = b""
+    is_masqueraded: bool = False
 
 
 class TCPState(IntEnum):
@@ -104,7 +108,8 @@ def flow_of(entry: dict[int, bytes]) -> Flow | None:
     status = int.from_bytes(entry.get(_STATUS, b""))
     identity = attribute(_ORIGINAL | NESTED, entry[_ORIGINAL])
     identity += b"".join(attribute(kind, entry[kind]) for kind in (_ID, _ZONE) if kind in entry)
-    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity)
+    is_masqueraded = status & (_SOURCE_NAT | _DESTINATION_NAT) == _SOURCE_NAT
+    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity, is_masqueraded)
 
 
 def _tuple(data: bytes) -> tuple[int, RawEndpoint, RawEndpoint]:

@@ -72,7 +72,13 @@ class Rig:
     """A reconciler of 11.0.0.0/8. Further arguments are its options; all others have their defaults."""
 
     def __init__(
-        self, kernel: Kernel | None = None, ledger: Ledger | None = None, *, host: bool = False, **options: Any
+        self,
+        kernel: Kernel | None = None,
+        ledger: Ledger | None = None,
+        *,
+        host: bool = False,
+        sweeper: Any = None,
+        **options: Any,
     ) -> None:
         self.kernel = Kernel() if kernel is None else kernel
         self.ledger = Ledger(None, boot="") if ledger is None else ledger
@@ -87,6 +93,7 @@ class Rig:
             options=ReconcilerOptions(managed=("11.0.0.0/8",), **options),
             emit=lambda kind, *_: self.events.append(kind),
             host=self.host if host else None,
+            sweeper=sweeper,
             on_result=lambda *_: self.synced_at.append(trio.current_time()),
             clock=trio.current_time,
             rng=Random(0),  # noqa: S311 - of a test

@@ -92,6 +92,7 @@ async def keeping() -> AsyncIterator[Firewall]:
         patch.setattr(second_chance, "Listener", lambda *_: firewall)
         patch.setattr(second_chance, "RetryFilter", lambda *_: firewall)
         patch.setattr(second_chance, "read_sysctl", lambda *_: firewall.conntrack)
+        patch.setattr(second_chance, "find_flows", lambda *_, **__: [])
         patch.setattr(second_chance, "delete_flows", lambda *_, **__: [])
         patch.setattr(second_chance, "load_module", lambda *_: None)
         patch.setattr(shortcuts, "set_hairpin", firewall.set_hairpin)
@@ -213,7 +214,9 @@ async def test_a_rule_set_that_cannot_be_written_shows_in_the_status_and_delays_
         assert 8 <= rules.attempts <= 14
         rules.are_there, rules.changes = False, rules.changes + 1
         await trio.sleep(1)
-        assert told[1:] == ["another program removed or changed our packet filter rules; restored those of others"]
+        assert [text.partition(". ")[0] for text in told[1:]] == [
+            "another program removed or changed our packet filter rules; restored those of others"
+        ]
         rules.is_locked = False
         keeper.look_at("first")
         await trio.sleep(0.01)

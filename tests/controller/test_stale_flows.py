@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from pyminuteman.addresses import IPV4
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.kernel.stale_flows import FlowChanges
 from pyminuteman.host.nfnetlink import Flow
-from pyminuteman.ipvs import Protocol, ServiceFlags
-from pyminuteman.vips.model import VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments
 from tests.controller.backends import REFUSED, SILENT, Host, backend, key, web
 
@@ -29,7 +25,7 @@ def test_connections_that_wait_for_a_failed_backend_are_stale_once() -> None:
     assert stale(changes, host) == {}, "a drained backend may still answer"
     host.fails(REFUSED, 1)
     host.run(0.1)
-    found = stale(changes, host)[IPV4, Protocol.TCP]
+    found = stale(changes, host)[IPV4]
     flows = Flow(6, CLIENT, VIP, ONE), Flow(6, CLIENT, VIP, TWO), Flow(6, CLIENT, ONE, ONE)
     assert [flow in found for flow in flows] == [True, False, False]
     host.knows(operator=Adjustments())
@@ -75,25 +71,4 @@ def test_the_first_probe_that_a_suspected_host_misses_frees_the_waiting_connecti
     for _ in range(2):  # the second host is confirmed before the first one's entries are deleted
         host.run(0.11)
         changes.confirm(host.states.has_met_failure, host.now)
-    assert changes.stale[IPV4, Protocol.TCP].services == {VIP: {ONE, TWO}}
-
-
-def test_flows_from_before_a_udp_service_are_stale_once_it_is_served() -> None:
-    dns = VIPKey.udp(*VIP)
-    changes, host = FlowChanges(), Host(web(at=dns))
-    assert stale(changes, host, is_served=False) == {}
-    found = stale(changes, host)[IPV4, Protocol.UDP]
-    flows = [Flow(17, CLIENT, VIP, server, has_reply) for server in (VIP, ONE) for has_reply in (False, True)]
-    assert [flow in found for flow in flows] == [True, True, True, False]
-    host.claim(web(2, dns))
-    assert stale(changes, host) == {}
-
-
-def test_flows_are_stale_when_their_service_loses_the_flag_ops() -> None:
-    plain = web(at=VIPKey.udp(*VIP))
-    changes, host = FlowChanges(), Host(plain)
-    stale(changes, host)
-    host.claim(replace(plain, settings=VIPSettings(flags=ServiceFlags.ONE_PACKET)))
-    assert stale(changes, host) == {}
-    host.claim(plain)
-    assert Flow(17, CLIENT, VIP, VIP) in stale(changes, host)[IPV4, Protocol.UDP]
+    assert changes.stale[IPV4].services == {VIP: {ONE, TWO}}

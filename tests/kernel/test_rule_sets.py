@@ -221,3 +221,14 @@ def test_a_refusal_says_what_is_lost_and_the_other_ip_version_is_written(host: H
     with pytest.raises(HostSetupError, match=r"replies to clients outside this host: iptables\S* refused our rules"):
         rules.restore()
     assert host.accepted(6) == ["2001:db8::10"]
+
+
+@pytest.mark.parametrize("call", [HostSetup.before_ipvs, HostSetup.audit])
+def test_rules_that_an_edit_or_an_audit_has_put_back_are_reported_once(host: Host, call) -> None:
+    with HostSetup(HostSettings()) as setup:
+        setup.set_up()
+        call(setup, [WEB.address], [WEB])
+        assert not setup.restore_rules()
+        host.flush()
+        call(setup, [WEB.address, API.address], [WEB, API])
+        assert [setup.restore_rules(), setup.restore_rules()] == [True, False]

@@ -78,7 +78,7 @@ def _hashed(resolution: Resolution) -> list[str]:
 class HostFollower:
     """Applies host updates in a thread, and passes each update's errors, or none, to ``on_errors``.
 
-    For use in one trio loop.
+    ``on_repair`` is called when something that was missing is back. For use in one trio loop.
     """
 
     def __init__(
@@ -88,9 +88,11 @@ class HostFollower:
         on_errors: Callable[[tuple[str, ...]], object],
         limiter: trio.CapacityLimiter | None,
         rng: Random,
+        on_repair: Callable[[], object] = lambda: None,
     ) -> None:
         self._host = host
         self._on_errors = on_errors
+        self._on_repair = on_repair
         self._limiter = limiter
         self._rng = rng
         self._done: frozenset[ServiceKey] | None = None
@@ -146,9 +148,13 @@ class HostFollower:
             assert update is not None  # nothing wakes this before there is one
             self._doing = update.services
             self._host.hashed = self._hashed
-            errors = await trio.to_thread.run_sync(
+            errors, was_damaged = await trio.to_thread.run_sync(
                 partial(self.apply, update.services, audit=update.audit, borrowed=update.borrowed), limiter=self._limiter
             )
+            if was_damaged and update.services == self._done:  # otherwise the audit has only made the edit
+                self._on_repair()
+            if self._failures and not errors:
+                self._on_repair()
             self._failures = self._failures + 1 if errors else 0
             self._on_errors(errors)
             self._done, last = update.services, update
@@ -160,15 +166,16 @@ class HostFollower:
 
     def apply(
         self, services: Iterable[ServiceKey], *, audit: bool = False, borrowed: frozenset[str] = frozenset()
-    ) -> tuple[str, ...]:
-        """Make all host calls, even if some fail, and return the errors. Blocks."""
+    ) -> tuple[tuple[str, ...], bool]:
+        """Make all host calls, even if some fail. Return the errors, and whether the audit changed anything. Blocks."""
         self._host.borrowed = borrowed
         ordered = sorted(services, key=lambda key: key.packed)
         addresses = {key.address for key in ordered if not key.mark}
         errors: list[str] = []
+        was_damaged = False
         for call in (self._host.before_ipvs, *((self._host.audit,) if audit else ()), self._host.after_ipvs):
             try:
-                call(addresses, ordered)
+                was_damaged |= bool(call(addresses, ordered))
             except (HostSetupError, OSError) as error:  # the namespace may have vanished
                 errors.append(str(error))
-        return tuple(errors)
+        return tuple(errors), was_damaged

@@ -56,7 +56,7 @@ class RuleSet(NamedTuple):
 class RulesKeeper:
     """Keeps the rule sets of one namespace. With ``services``, a change of IPVS's services causes a look too.
 
-    ``name`` is that of the namespace, and empty for the host's own.
+    ``name`` is that of the namespace, and empty for the host's own. ``on_repair`` is called when a rule set is back.
     """
 
     def __init__(
@@ -64,12 +64,14 @@ class RulesKeeper:
         rule_sets: Sequence[RuleSet],
         *,
         tell: Callable[[str], object],
+        on_repair: Callable[[], object] = lambda: None,
         name: str = "",
         netns: str | None = None,
         services: bool = False,
         limiter: trio.CapacityLimiter | None = None,
     ) -> None:
         self._sets, self._tell, self._limiter = rule_sets, tell, limiter
+        self._on_repair = on_repair
         self._open = partial(RulesetWatch, netns, services=services)
         self._problems = Problems(name)
         self._failures: Counter[str] = Counter()
@@ -134,6 +136,8 @@ class RulesKeeper:
             return False
         del self._failures[rules.step]
         self._problems.clear(rules.step)
+        if was_damaged:
+            self._on_repair()
         return was_damaged
 
     def _failed(self, rules: RuleSet, error: HostSetupError) -> None:
@@ -151,7 +155,8 @@ class RulesKeeper:
         self._repairs.append(now)
         if not self._is_fight:
             self._tell(
-                f"another program removed or changed our packet filter rules; restored those of {' and '.join(restored)}"
+                f"another program removed or changed our packet filter rules; restored those of {' and '.join(restored)}. "
+                "A firewall's reload can end running downloads: see docs/doctor.md#reload-the-firewall"
             )
             self._is_fight = len(self._repairs) == _FIGHT_TIMES and now - self._repairs[0] < _FIGHT_SECONDS
             if self._is_fight:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from pyminuteman.controller.kernel.held_back import Losses
@@ -33,6 +33,7 @@ class SyncResult:
         leaving: Whether removed services are waiting for the host to withdraw them.
         failure: The error, if the sync was incomplete.
         borrowed: The addresses of the served host ports. They are the host's own.
+        table: The kernel's table afterwards.
     """
 
     made: ApplyReport
@@ -46,6 +47,7 @@ class SyncResult:
     losses: Losses = Losses()  # noqa: RUF009 - it is immutable
     failure: IPVSError | LedgerError | None = None
     borrowed: frozenset[str] = frozenset()
+    table: Snapshot = field(default_factory=Snapshot)
 
 
 class Part(NamedTuple):
