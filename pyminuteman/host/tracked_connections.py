@@ -21,7 +21,7 @@ from pyminuteman.host.nfnetlink import Ends, TCPState
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.ipvs import ForwardingMethod, IPVSError, NetlinkBackend, Protocol
 from pyminuteman.ipvs.connections import HANDSHAKE_SECONDS, Connection
-from pyminuteman.ipvs.tracked import RowKey, Rows, Tracked
+from pyminuteman.ipvs.tracked import IsEnough, RowKey, Rows, Tracked
 
 _SECONDS_MAX: Final = 10.0
 """Half a million entries take a few seconds, even if the kernel filters none of them."""
@@ -37,24 +37,25 @@ class TrackingBackend(NetlinkBackend):
         super().__init__(netns=netns)
         self._netns = netns
 
-    def tracked_connections(self, rows: Rows) -> dict[RowKey, Tracked]:
+    def tracked_connections(self, rows: Rows, is_enough: IsEnough | None = None) -> dict[RowKey, Tracked]:
         """What conntrack has of these destinations. It opens its own sockets, so any thread may call it."""
         found: dict[RowKey, Tracked] = {}
         with suppress(OSError, HostSetupError, IPVSError):  # the answer then stays incomplete, and the caller reads the list
-            in_namespace(self._netns, partial(_track, rows, found))
+            in_namespace(self._netns, partial(_track, rows, found, is_enough))
         return found
 
 
-def _track(rows: Rows, found: dict[RowKey, Tracked]) -> None:
+def _track(rows: Rows, found: dict[RowKey, Tracked], is_enough: IsEnough | None) -> None:
     if read_sysctl("net.ipv4.vs.conntrack") != "1":
         return
-    by_family: dict[int, dict[Ends, Tracked]] = {}
+    by_family: dict[int, dict[Ends, RowKey]] = {}
     for row, (key, destination) in rows.items():
         if key.protocol is Protocol.TCP and destination.forward is ForwardingMethod.MASQUERADE:
             ends = nfnetlink.pack_ends((key.address, key.port), (destination.address, destination.port))
-            found[row] = by_family.setdefault(key.family, {})[ends] = Tracked()
+            found[row] = Tracked()
+            by_family.setdefault(key.family, {})[ends] = row
     for family, wanted in by_family.items():
-        _list(family, wanted)
+        _list(family, wanted, found, is_enough)
     # The counters come last. A connection that ends meanwhile would otherwise seem to be missing.
     with NetlinkBackend() as table:
         for key in {rows[row][0] for row in found}:
@@ -63,7 +64,7 @@ def _track(rows: Rows, found: dict[RowKey, Tracked]) -> None:
                     tracked.counted = numbers.connections
 
 
-def _list(family: int, wanted: dict[Ends, Tracked]) -> None:
+def _list(family: int, wanted: dict[Ends, RowKey], found: dict[RowKey, Tracked], is_enough: IsEnough | None) -> None:
     deadline = monotonic() + _SECONDS_MAX
     version = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
     request = nfnetlink.list_connections(family, wanted, by_server=version >= _FILTERS_REPLIES_SINCE)
@@ -73,26 +74,37 @@ def _list(family: int, wanted: dict[Ends, Tracked]) -> None:
         for count, payload in enumerate(netlink.answers(netfilter, request)):
             if count % 1000 == 0 and monotonic() > deadline:
                 raise TimeoutError
-            tracked = wanted.get(ends_of(payload))
-            if tracked is None:
+            row = wanted.get(ends_of(payload))
+            if row is None:
                 continue
             if nfnetlink.IN_TIME_WAIT in payload:  # most are, and decoding one takes ten times as long
-                tracked.ended += 1
-            elif entry := nfnetlink.tcp_entry_of(payload):
-                _note(tracked, entry, timeouts)
+                found[row].ended += 1
+                continue
+            entry = nfnetlink.tcp_entry_of(payload)
+            if entry is None:
+                continue
+            connection = _connection_of(entry, timeouts)
+            if connection is None:
+                found[row].ended += 1
+                continue
+            found[row].open.append(connection)
+            if is_enough is not None and is_enough(row, connection):  # decoding 10,000 more would take a second
+                del wanted[ends_of(payload)]
+            if not wanted:
+                return
 
 
-def _note(tracked: Tracked, entry: nfnetlink.TCPEntry, timeouts: dict[TCPState, int]) -> None:
+def _connection_of(entry: nfnetlink.TCPEntry, timeouts: dict[TCPState, int]) -> Connection | None:
+    """The entry in the terms of IPVS; None if the connection has ended."""
     state, seconds = entry.state.name, entry.seconds_left
     if entry.is_reset_handshake:  # IPVS has ignored the reset, but nothing more can follow
         state, seconds = "SYN_RECV", 0
     elif entry.state is TCPState.CLOSE:
-        tracked.ended += 1
-        return
+        return None
     elif entry.state in timeouts:  # IPVS has one state for both halves of the handshake
         state, seconds = "SYN_RECV", HANDSHAKE_SECONDS - (timeouts[entry.state] - seconds)
     flow = entry.flow
-    tracked.open.append(Connection("TCP", *flow.client, *flow.target, *flow.server, state, seconds))
+    return Connection("TCP", *flow.client, *flow.target, *flow.server, state, seconds)
 
 
 def _timeout(state: TCPState) -> int:

@@ -22,7 +22,7 @@ from pyminuteman.ipvs.backend import TableBackend
 from pyminuteman.ipvs.connections import Connection, parse_connections
 from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.ipvs.statistics import count_entries
-from pyminuteman.ipvs.tracked import RowKey, Rows, Tracked
+from pyminuteman.ipvs.tracked import IsEnough, RowKey, Rows, Tracked
 
 SHORT_LINES: Final = 500
 """A list of this length is read within a millisecond."""
@@ -60,7 +60,8 @@ class ConnectionSearch:
     def __init__(self, backend: TableBackend, clock: Callable[[], float]) -> None:
         self._backend = backend
         self._clock = clock
-        self._track: Callable[[Rows], Mapping[RowKey, Tracked]] | None = getattr(backend, "tracked_connections", None)
+        self._track: Callable[[Rows, IsEnough | None], Mapping[RowKey, Tracked]] | None
+        self._track = getattr(backend, "tracked_connections", None)
 
     @property
     def has_conntrack(self) -> bool:
@@ -95,7 +96,7 @@ class ConnectionSearch:
         rows: Rows,
         entries: int = 0,
         lines: Iterable[str] | None = None,
-        is_enough: Callable[[RowKey, Connection], bool] | None = None,
+        is_enough: IsEnough | None = None,
     ) -> Found:
         """Steps 2 and 3, which any thread may take.
 
@@ -103,9 +104,9 @@ class ConnectionSearch:
             rows: The destinations.
             entries: The result of :meth:`count_entries`. It matters only with ``is_enough``.
             lines: A lazy reading of the list, which raises TimeoutError to give up. The default does so after a second.
-            is_enough: For a caller that only asks whether a destination is in use: whether this connection shows that.
+            is_enough: The search for a destination ends at the first connection for which this is true.
         """
-        found = self._in_conntrack(rows)
+        found = self._in_conntrack(rows, is_enough)
         unknown = {row: rows[row] for row in rows.keys() - found.tracked}
         if is_enough is not None:
             if entries > LINES_MAX:  # a part of the list could not show that a destination is unused
@@ -119,11 +120,11 @@ class ConnectionSearch:
                 _read(self._timed_lines() if lines is None else lines, unknown, found, is_enough)
         return found
 
-    def _in_conntrack(self, rows: Rows) -> Found:
+    def _in_conntrack(self, rows: Rows, is_enough: IsEnough | None) -> Found:
         found = Found({row: [] for row in rows})
         if self._track is None:
             return found
-        for row, tracked in self._track(rows).items():
+        for row, tracked in self._track(rows, is_enough).items():
             found.connections[row] = tracked.open
             if tracked.is_complete():
                 found.tracked.add(row)
@@ -139,9 +140,7 @@ class ConnectionSearch:
             yield line
 
 
-def _read(
-    lines: Iterable[str], rows: Rows, found: Found, is_enough: Callable[[RowKey, Connection], bool] | None = None
-) -> None:
+def _read(lines: Iterable[str], rows: Rows, found: Found, is_enough: IsEnough | None = None) -> None:
     by_addresses: dict[tuple[str, str], list[RowKey]] = {}
     for row, (key, destination) in rows.items():
         by_addresses.setdefault((key.address, destination.address), []).append(row)

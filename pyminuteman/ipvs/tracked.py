@@ -6,7 +6,7 @@ it accounts for the destination's counters in IPVS.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,6 +18,8 @@ from pyminuteman.ipvs.statistics import Connections
 RowKey = tuple[bytes, bytes]
 """The packed keys of a service and of a destination behind it."""
 Rows = Mapping[RowKey, tuple[ServiceKey, Destination]]
+IsEnough = Callable[[RowKey, Connection], bool]
+"""For a caller that only asks whether a destination is in use: whether this connection shows that."""
 
 ACTIVE_STATES: Final = frozenset({"ESTABLISHED", "SYN_SENT", "SYN_RECV", "SYNACK"})
 """What IPVS counts as active (``tcp_state_active_table`` in ip_vs_proto_tcp.c)."""

@@ -26,7 +26,7 @@ class BusyHost(FakeKernel):
         self.connect(WEB, LEAVES, counted.active, counted.inactive)
         self.connections = [line(port, "TIME_WAIT", destination="0A000005") for port in range(1, 600)]
 
-    def tracked_connections(self, rows):
+    def tracked_connections(self, rows, _is_enough):
         assert self.may_answer.wait(PATIENCE_SECONDS)
         return dict.fromkeys(rows, self.tracked)
 

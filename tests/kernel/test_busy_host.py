@@ -223,7 +223,9 @@ def test_conntrack_is_asked_in_another_namespace_and_for_both_families_at_once(h
             rows[key.packed, row.key] = key, row
     with TrackingBackend(host.cluster.netns(HOST)) as backend:
         found = backend.tracked_connections(rows)
+        first = backend.tracked_connections(rows, lambda _row, _connection: True)
     for row in rows:
+        assert len(first[row].open) == 1, "one connection shows that a destination is in use"
         assert [connection.state for connection in found[row].open] == ["ESTABLISHED"] * 2
         assert found[row].ended
         assert found[row].is_complete()
