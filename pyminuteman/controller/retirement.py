@@ -41,7 +41,7 @@ class Retirement:
         # This node may never have met an absent one, and then knows its host only by its backends.
         silent = orphans.doubted_hosts.keys() & self._controller.steering.decision.cuts.believed
         strangers = {node for address in silent for node in orphans.doubted_hosts[address] if node not in known}
-        has_news = orphans.deaths.follow(away, strangers.union(dead), running, orphans.absences)
+        has_news = orphans.deaths.follow(orphans.absences, alive=alive, away=away, dead=strangers.union(dead), running=running)
         self.long_dead = {node for node in away if self._is_long_dead(node, known.get(node), now)}
         self.retired = self._without_remains(known)
         return has_news
