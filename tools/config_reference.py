@@ -199,7 +199,7 @@ _BRIEF: Final[Mapping[str, str]] = {
     "membership.down_after_seconds": (
         "How long a member is suspect before it is down. Set it above the longest freeze that you want to tolerate."
     ),
-    "membership.forget_after_seconds": "How long an unreachable member is remembered and retried.",
+    "membership.forget_after_seconds": "How long an unreachable member stays among the members.",
     "membership.heal_interval_seconds": "The base pause between attempts to reach an unreachable member.",
     "membership.gossip_batch_seconds": "How long a change waits so that it can share a datagram with others.",
     "membership.gossip_urgent_seconds": "The same delay for reports of a failure.",

@@ -69,7 +69,7 @@ class Commands(NodeOperations):
         """
         departures = self._runner.departures
         roster = departures.roster()
-        member = (roster.listed | roster.unlisted).get(node)
+        member = (roster.listed | departures.unlisted(roster)).get(node)
         if node == self._store.me or (member is not None and member.status is MemberStatus.ALIVE):
             raise NotNow("this member is alive, not down; to remove a running node, run 'minuteman leave' on its host")
         await self._write_override(forgotten.forget(self._store, node, at=self._now(), is_needed=departures.has_entries))

@@ -103,7 +103,7 @@ class MembershipConfig:
     down_after_seconds: float = 0.7
     """Time from suspect to down, in addition to the time to suspicion. Set it above the longest freeze you want to tolerate."""
     forget_after_seconds: float = 86400.0
-    """How long an unreachable member is remembered and retried, so that long partitions heal."""
+    """How long an unreachable member stays among the members. After that, it is only called now and then."""
     heal_interval_seconds: float = 2.0
     """Scale of the pause between attempts to reach an unreachable member: a node waits this, times the reachable members over
     the unreachable ones, within 1 and 300 s. So a lost half is found within seconds, and one dead node is not stormed."""

@@ -16,6 +16,7 @@ from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.census import Census
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.hyparview import HyParView
+from pyminuteman.membership.messages import Peer
 from pyminuteman.membership.steps import HealDue, SetTimer, Step
 
 _PAUSE_MIN_SECONDS: Final = 1.0
@@ -48,6 +49,14 @@ class Healing:
         if self._rng.random() * (self._census.members.reachable_count + 1) >= weight:
             return []
         return self._try(node, now)
+
+    def call(self, peer: Peer, now: float) -> list[Step]:
+        """Try a member that was lost long ago, or before this process began."""
+        if peer.id in self._census.members.unreachable:  # it is tried more often anyway
+            return []
+        if self._census.has_member_at(peer.endpoint):
+            return []
+        return self._views.call(peer, now)
 
     def due(self, now: float) -> list[Step]:
         members = self._census.members

@@ -217,13 +217,15 @@ class HyParView:
         steps = self._link(link)
         return steps if self.active.is_full else [*steps, *self._plan_search(now)]  # after a success, keep searching
 
-    def on_probe_reply(self, message: ProbeReply, now: float) -> list[Step]:
+    def on_probe_reply(self, message: ProbeReply, sender: Peer, now: float) -> list[Step]:
         """Send the request that waited for this proof that we can hear."""
         request = self._requests.get(message.number)
         if request is None or request.probed is None:
             return []
-        del self._requests[message.number]
         self._may_be_deaf = False
+        if request.node not in (None, sender.id):  # another node has that endpoint now
+            return []
+        del self._requests[message.number]
         if request.recalls and len(self.active):
             return []
         return self._ask(request.probed, request.node, request.priority, now)
@@ -277,6 +279,10 @@ class HyParView:
     def heal(self, peer: Peer, now: float) -> list[Step]:
         """Ask an unreachable member for a link, to heal a partition."""
         return self._ask(peer.endpoint, peer.id, Priority.HIGH, now)
+
+    def call(self, peer: Peer, now: float) -> list[Step]:
+        """Like :meth:`heal`, once a probe has shown who is there. Without a key, another cluster's node would accept a link."""
+        return self._ask(peer.endpoint, peer.id, Priority.HIGH, now, probes_first=True)
 
     def knock(self, contact: Endpoint, now: float) -> list[Step]:
         """Send a join to a contact that is not a member: it may belong to a separate cluster."""
@@ -421,7 +427,9 @@ class HyParView:
             chosen += others[: count - len(chosen)]
         return chosen
 
-    def _ask(self, endpoint: Endpoint, node: NodeId | None, priority: Priority | None, now: float) -> list[Step]:
+    def _ask(
+        self, endpoint: Endpoint, node: NodeId | None, priority: Priority | None, now: float, *, probes_first: bool = False
+    ) -> list[Step]:
         if node == self.me.id or (node is not None and node in self.active) or len(self._requests) >= _REQUESTS_MAX:
             return []
         if node is not None and any(request.node == node for request in self._requests.values()):
@@ -434,7 +442,8 @@ class HyParView:
             message, timeout = Join(self._number), config.join_timeout_seconds
         else:
             message, timeout = Neighbor(self._number, priority, self._interval_ms), config.neighbor_timeout_seconds
-        if self._may_be_deaf and not len(self.active):
+        doubts_hearing = self._may_be_deaf and not len(self.active)
+        if probes_first or doubts_hearing:
             self._requests[self._number] = Request(node, priority, probed=endpoint)
             message = Probe(self._number)
         return [Send(endpoint, (message,)), SetTimer(RequestDue(self._number), now + timeout)]

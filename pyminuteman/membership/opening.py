@@ -147,8 +147,10 @@ async def open_membership(
         membership = Membership(node, transport=transport, ring=ring, config=config, state=state, pulse=pulse)
         membership.leave_at_end = leave_at_end
         saved = [member for member in saved if member.record.id != me.id]
-        membership.remembered.restore(saved, wall=wall, now=trio.current_time())
-        async with _running(membership, seeds, [Peer(record.id, record.epoch, record.endpoint) for record, _ in saved]):
+        membership.remembered.restore(((row.record, row.lost_at) for row in saved), wall=wall, now=trio.current_time())
+        membership.remembered.expire({row.record.id for row in saved if row.is_expired})
+        known = [member.record for member in membership.remembered.lost.values()]
+        async with _running(membership, seeds, [Peer(record.id, record.epoch, record.endpoint) for record in known]):
             yield membership
     finally:
         if pulse is not None:

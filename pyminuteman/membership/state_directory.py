@@ -53,6 +53,7 @@ class SavedMember(NamedTuple):
 
     record: Record
     lost_at: int | None = None
+    is_expired: bool = False
 
     @classmethod
     def of_peer(cls, peer: Peer) -> Self:
@@ -192,7 +193,13 @@ def _row(member: SavedMember) -> dict[str, object]:
     record = member.record
     row: dict[str, object] = {"id": str(record.id), "epoch": record.epoch, "address": str(record.endpoint)}
     keys = [key.hex() for key in record.keys]
-    optional = {"name": record.name, "release": record.release, "keys": keys, "lost_at": member.lost_at}
+    optional = {
+        "name": record.name,
+        "release": record.release,
+        "keys": keys,
+        "lost_at": member.lost_at,
+        "expired": member.is_expired,
+    }
     return row | {field: value for field, value in optional.items() if value}
 
 
@@ -212,7 +219,7 @@ def _member(row: Any) -> SavedMember:
         keys=tuple(bytes.fromhex(key) for key in row.get("keys", ())),
         release=_text(row.get("release", "")) or None,
     )
-    return SavedMember(record, _epoch(row.get("lost_at", 0)) or None)
+    return SavedMember(record, _epoch(row.get("lost_at", 0)) or None, row.get("expired") is True)
 
 
 def _members(content: Any) -> tuple[SavedMember, ...]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -42,7 +43,7 @@ from pyminuteman.membership.node_loop import NodeLoop
 from pyminuteman.membership.own_record import checked_addresses, checked_tags
 from pyminuteman.membership.priority import Priority
 from pyminuteman.membership.records import Record
-from pyminuteman.membership.remembered import Remembered
+from pyminuteman.membership.remembered import TURN_SECONDS, Remembered
 from pyminuteman.membership.security.keyring import Key, Keyring, Ring
 from pyminuteman.membership.state_directory import Identity, SavedMember, StateDirectory
 from pyminuteman.membership.subscriptions import Inbox, NotificationInbox, PacketInbox
@@ -379,6 +380,14 @@ class Membership:
             nursery.start_soon(self._look_up, contacts)
         nursery.start_soon(self._keep_state)
         nursery.start_soon(self._warn_if_alone)
+        nursery.start_soon(self._call_remembered)
+
+    async def _call_remembered(self) -> None:
+        """Heal a split that has outlasted the protocol's memory, which ends after a day, and at a restart."""
+        for turn in count():
+            await trio.sleep(TURN_SECONDS)
+            for record in self.remembered.due(self.me.id, turn, len(self._node.reachable)):
+                self._loop.perform(self._node.call(Peer(record.id, record.epoch, record.endpoint), trio.current_time()))
 
     async def _warn_if_alone(self) -> None:
         with self._join_warning:
@@ -478,4 +487,6 @@ class Membership:
                 saved[member.record.id] = SavedMember(member.record)
             elif member.status is not MemberStatus.LEFT:
                 saved[member.record.id] = SavedMember(member.record, max(1, int(member.since + offset)))
+        for member in self.remembered.expired.values():
+            saved.setdefault(member.record.id, SavedMember(member.record, max(1, int(member.since + offset)), is_expired=True))
         return list(saved.values())

@@ -51,6 +51,10 @@ class Fleet:
             self.cluster.silent.add(node.number)
         await node.stop(leave=how == "leave")
 
+    async def restart(self, node):
+        await self.end(node, "stop")
+        return await self.start(node.number, is_new=False)
+
     async def probes_of_dead(self):
         self.cluster.probes.clear()
         await trio.sleep(20)

@@ -3,12 +3,13 @@
 import pytest
 import trio
 
+from pyminuteman.api.targets import find_node_to_forget
 from pyminuteman.controller.claims.deaths import Deaths
 from pyminuteman.controller.operators.leftovers import surplus_drains
 from pyminuteman.controller.operators.overrides import Override, Overrides
 from pyminuteman.controller.retirement import Retirement
 from pyminuteman.controller.status.reader import drain_progress
-from pyminuteman.membership import Member, MemberStatus
+from pyminuteman.membership import Member, MemberStatus, open_membership
 from pyminuteman.vips.model import BackendKey
 from tests.controller.fleet import DAY, complaints, names, open_fleet
 from tests.controller.kernel_rig import API, WEB, vip
@@ -101,6 +102,61 @@ async def test_only_a_whole_day_of_silence_ends_a_host_that_ran_without_its_daem
         fleet.cluster.silent.clear()
         await trio.sleep(DAY + 30 - outage)
         assert (third.id in await awaited(one)) is is_awaited
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("event", ["restart", "join"])
+@on_virtual_clock
+async def test_a_node_that_starts_during_a_short_outage_records_no_death(tmp_path, event):
+    async with open_fleet(tmp_path) as (fleet, one, two):
+        third = await fleet.start(3)
+        await fleet.end(third, "stop")
+        for _ in range(2):  # the second outage comes a day after the first
+            await trio.sleep(100)
+            fleet.cluster.silent.add(3)
+            await trio.sleep(20)
+            two = await (fleet.restart(two) if event == "restart" else fleet.start(two.number + 2))
+            await trio.sleep(40)
+            fleet.cluster.silent.clear()
+        await trio.sleep(DAY)
+        assert await awaited(one) == {third.id}
+
+
+@pytest.mark.parametrize("how", ["stop", pytest.param("crash", marks=pytest.mark.heavy)])
+@on_virtual_clock
+async def test_rolling_restarts_do_not_begin_a_dead_hosts_day_again(tmp_path, how):
+    async with open_fleet(tmp_path) as (fleet, *nodes):
+        await fleet.end(await fleet.start(3), how)
+        await trio.sleep(30 if how == "stop" else 0)
+        fleet.cluster.silent.add(3)
+        for pause in (15, DAY - 40):
+            await trio.sleep(pause)
+            nodes = [await fleet.restart(node) for node in nodes]
+        await trio.sleep(70)
+        fleet.cluster.silent, fleet.cluster.refusing = set(), {3}  # another machine gets the address
+        await trio.sleep(20)
+        assert not await awaited(nodes[0])
+
+
+@on_virtual_clock
+async def test_a_dead_host_is_called_across_restarts_until_it_is_forgotten(tmp_path):
+    async with open_fleet(tmp_path) as (fleet, one, two):
+        network = fleet.cluster.network
+        await fleet.end(await fleet.start(3), "crash")
+        await fleet.end(await fleet.start(4), "leave")
+        await fleet.end(await fleet.start(5), "crash")
+        await fleet.start(5, name="successor")
+        await trio.sleep(DAY + 100)
+        one = await fleet.restart(one)
+        async with open_membership(name="stranger", transport=network.transport("10.0.0.3:61420"), insecure=True) as stranger:
+            await trio.sleep(240)
+            assert (stranger.members(), await names(one)) == ({}, ["n2", "successor"])
+        await one.commands.forget(find_node_to_forget("n3", await one.status.observe()), by="ann")
+        await trio.sleep(60)
+        lost = network.datagrams_lost
+        await trio.sleep(240)
+        assert network.datagrams_lost == lost
+        assert "n3" not in [record.name for record in (await two.status.observe()).unlisted]
 
 
 @pytest.mark.heavy

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import replace
 from math import inf
 from pathlib import Path
@@ -36,6 +37,7 @@ from pyminuteman.vips.policy import Networks, Policy, Rule
 from tests.controller.kernel_rig import Rig
 
 POLICY = Policy((Rule(vip_networks=Networks("11.0.0.0/8", "12.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
+_HOST = ContextVar("the host that sends a probe", default=0)
 
 
 class Node:
@@ -91,6 +93,7 @@ class Cluster:
         """If set, each host has a state directory in it."""
         self.config = MembershipConfig()
         self.probes: Counter[int] = Counter()
+        self._far: set[int] = set()
         self._nursery = nursery
 
     async def start(
@@ -116,15 +119,25 @@ class Cluster:
     def cut_off(self, node: Node) -> None:
         self.network.isolate(node.endpoint)
 
+    def split(self, *far: int) -> None:
+        """Cut these hosts off from all others, for gossip and for probes. Without any, mend the network."""
+        self._far = set(far)
+        self.network.mend()
+        for host in far:
+            for other in set(range(1, 255)) - self._far:
+                self.network.cut(Endpoint(f"10.0.0.{host}", 61420), Endpoint(f"10.0.0.{other}", 61420))
+
     async def answer(self, check: TCPCheck) -> None:
         host = int(check.address.rpartition(".")[2])
         self.probes[host] += 1
-        await trio.sleep(inf if host in self.silent else 0)
+        is_cut = (host in self._far) != (_HOST.get() in self._far)
+        await trio.sleep(inf if is_cut or host in self.silent else 0)
         if host in self.refusing and not check.refusal_passes:
             raise ConnectionRefused("refused")
 
     async def _run(self, node: Node, limits: StoreLimits | None, task_status: trio.TaskStatus[None]) -> None:
         rng, table = Random(node.seed), DesiredTable(own_addresses=[node.endpoint.address])  # noqa: S311 - of a test
+        _HOST.set(node.number)
         disk = self.disks and self.disks / str(node.number)
         async with (
             open_membership(

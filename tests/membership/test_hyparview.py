@@ -910,11 +910,11 @@ def test_a_cluster_that_has_settled_is_whole_and_each_link_has_two_ends(seed: in
 def test_a_lone_node_that_got_no_answer_asks_only_a_peer_that_has_answered_a_probe() -> None:
     views, contact = Setting().views, make_endpoint(1)
     assert of_type(views.knock(contact, START), Send) == [Send(contact, (Join(1),))]
-    assert views.on_probe_reply(ProbeReply(1), START) == []
+    assert views.on_probe_reply(ProbeReply(1), make_peer(1), START) == []
     views.request_due(RequestDue(1), START + 1)
     assert of_type(views.knock(contact, START + 1), Send) == [Send(contact, (Probe(2),))]
-    assert of_type(views.on_probe_reply(ProbeReply(2), START + 1), Send) == [Send(contact, (Join(3),))]
-    assert views.on_probe_reply(ProbeReply(2), START + 1) == []
+    assert of_type(views.on_probe_reply(ProbeReply(2), make_peer(1), START + 1), Send) == [Send(contact, (Join(3),))]
+    assert views.on_probe_reply(ProbeReply(2), make_peer(1), START + 1) == []
 
 
 @pytest.mark.parametrize("outcome", ["silent", "answers", "linked meanwhile"])
@@ -927,10 +927,12 @@ def test_the_last_neighbour_is_probed_five_times_after_it_fell_silent(outcome: s
     if outcome == "silent":
         assert views.request_due(RequestDue(5), START) == []
     elif outcome == "answers":
-        assert Send(peer.endpoint, (Neighbor(6, Priority.HIGH, 200),)) in views.on_probe_reply(ProbeReply(5), START)
+        assert Send(peer.endpoint, (Neighbor(6, Priority.HIGH, 200),)) in views.on_probe_reply(
+            ProbeReply(5), make_peer(1), START
+        )
     else:
         views.on_join(Join(2), peer, bytes(8), START)
-        assert views.on_probe_reply(ProbeReply(5), START) == []
+        assert views.on_probe_reply(ProbeReply(5), make_peer(1), START) == []
 
 
 def test_a_spare_contact_whose_endpoint_another_member_has_is_dropped_unasked() -> None:
@@ -938,3 +940,10 @@ def test_a_spare_contact_whose_endpoint_another_member_has_is_dropped_unasked() 
     views._is_replaced = lambda peer: peer == make_peer(2)
     assert not sends(views.search_due(START))
     assert not len(views.passive)
+
+
+def test_a_call_asks_for_a_link_only_if_the_lost_member_itself_answers() -> None:
+    views, lost = Setting().views, make_peer(1)
+    assert of_type(views.call(lost, START), Send) == [Send(lost.endpoint, (Probe(1),))]
+    assert views.on_probe_reply(ProbeReply(1), make_peer(2), START) == []
+    assert Send(lost.endpoint, (Neighbor(2, Priority.HIGH, 200),)) in views.on_probe_reply(ProbeReply(1), lost, START)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.membership.effects import MemberDown, MemberSuspect, MemberUp
+from pyminuteman.membership.effects import MemberDown, MemberLeft, MemberSuspect, MemberUp
 from pyminuteman.membership.records import Record
-from pyminuteman.membership.remembered import Remembered
+from pyminuteman.membership.remembered import EXPIRED_MAX, Remembered
 
 A, B, C = (Record(id=NodeId(name.encode() * 16), epoch=1, version=1, name=name, endpoint=Endpoint("::1", 1)) for name in "abc")
 
@@ -26,3 +26,24 @@ def test_a_member_is_lost_from_its_death_until_its_return() -> None:
     for notification in (MemberDown(A), MemberDown(B), MemberSuspect(C), MemberUp(B)):
         remembered.note(notification, 1)
     assert remembered.lost.keys() == {A.id}
+
+
+def test_the_newest_expired_members_are_called_unless_they_have_left_or_are_unwanted() -> None:
+    def called() -> list[int]:
+        return sorted(record.endpoint.port for turn in range(15) for record in remembered.due(A.id, turn, cluster_size=3))
+
+    remembered = Remembered(500)
+    records = [
+        Record(id=NodeId(bytes([n]) * 16), epoch=1, version=1, name="n", endpoint=Endpoint("::1", n)) for n in range(200)
+    ]
+    for second, record in enumerate(records):
+        remembered.note(MemberDown(record), second)
+    remembered.prune(1000)
+    assert (remembered.lost, called()) == ({}, list(range(200 - EXPIRED_MAX, 200)))
+    remembered.note(MemberLeft(records[199]), 1000)
+    remembered.note(MemberUp(records[198]), 1000)
+    remembered.unwanted = {records[197].id}
+    assert called() == list(range(200 - EXPIRED_MAX, 197))
+    remembered.prune(90 * 86_400 + 195)
+    remembered.unwanted = ()
+    assert called() == [196]

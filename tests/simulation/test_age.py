@@ -1,4 +1,4 @@
-"""A cluster whose hosts and VIPs are replaced all the time is no larger after ten times as much of that."""
+"""A cluster whose hosts and VIPs are replaced all the time is no larger after ten times as much of that, and still heals."""
 
 import gc
 from collections import Counter, deque
@@ -11,10 +11,11 @@ from pyminuteman import VIP, Backend
 from pyminuteman.controller import departures
 from pyminuteman.controller.claims import absences
 from pyminuteman.controller.operators import drain_reports, leftovers
+from pyminuteman.membership import remembered
 from pyminuteman.node import address_list
 from tests.controller.fleet import DAY, complaints, names, open_fleet
 from tests.controller.kernel_rig import WEB, vip
-from tests.controller.test_cluster_behaviour import ANN
+from tests.controller.test_cluster_behaviour import ANN, all_have
 from tests.support.virtual_time import on_virtual_clock
 
 ENDS = [(how, is_drained) for how in ("crash", "shutdown", "leave") for is_drained in (False, True)]
@@ -60,6 +61,22 @@ async def replace_hosts(fleet, deployer, rng, turn):
     fleet.cluster.refusing.add(numbers[0])
 
 
+async def split_for_days(fleet, near):
+    """A site has joined through a host that has left since. All daemons restart while the site is offline."""
+    first, contact = fleet.cluster.nodes[0], await fleet.start(5)
+    fleet.cluster.nodes[0] = contact
+    nodes = [*near, await fleet.start(3), await fleet.start(4)]
+    await fleet.end(contact, "leave")
+    await trio.sleep(10)
+    fleet.cluster.split(3, 4)
+    await trio.sleep(2 * DAY)
+    assert await names(first) == ["n2"]
+    nodes = [await fleet.restart(node) for node in nodes]
+    await trio.sleep(DAY)
+    fleet.cluster.split()
+    await all_have(nodes, {1: 1, 2: 1, 3: 1, 4: 1}, seconds=180)
+
+
 async def measure(fleet, node):
     await trio.sleep(3 * DAY)
     await address_list.AddressList(node.runner, "").prune()  # a task of the daemon
@@ -75,13 +92,14 @@ async def measure(fleet, node):
 async def test_ten_times_the_churn_leaves_no_more_behind(tmp_path, monkeypatch):
     # These limits shrink like the day, so that the first turn reaches them.
     monkeypatch.setattr(absences, "EMPTY_KEPT", 4)
+    monkeypatch.setattr(remembered, "EXPIRED_MAX", 4, raising=False)
     monkeypatch.setattr(leftovers, "RETIRED_KEPT", 2)
     monkeypatch.setattr(leftovers, "REPAIR_SECONDS", 2 * DAY)
     monkeypatch.setattr(drain_reports, "REPORTED_SECONDS", DAY)
     monkeypatch.setattr(departures, "_STRANGER_SECONDS", DAY)
     monkeypatch.setattr(address_list, "_STRANGER_SECONDS", 0)
     rng = Random(1)  # noqa: S311 - of a test
-    async with open_fleet(tmp_path, events_kept=10) as (fleet, one, _two):
+    async with open_fleet(tmp_path, events_kept=10) as (fleet, one, two):
         await replace_hosts(fleet, one, rng, 0)
         young_entries, young_objects = await measure(fleet, one)
         for turn in range(1, 10):
@@ -89,3 +107,4 @@ async def test_ten_times_the_churn_leaves_no_more_behind(tmp_path, monkeypatch):
         entries, objects = await measure(fleet, one)
         assert entries.total() <= young_entries.total(), entries - young_entries
         assert objects.total() <= 1.05 * young_objects.total(), objects - young_objects
+        await split_for_days(fleet, [one, two])
