@@ -163,8 +163,8 @@ class Configurator:
         """Tell the cluster which of our sources operators write, and let those of other nodes claim addresses as ours may."""
         store = self._runner.store
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(operator_sources.follow, store, operator_sources.PREFIX, self._trust)
-            nursery.start_soon(operator_sources.follow, store, operator_sources.LABELLED, self._labels_changed)
+            nursery.start_soon(operator_sources.follow, store, operator_sources.PREFIX, self._flags_changed)
+            nursery.start_soon(operator_sources.follow, store, operator_sources.LABELLED, self._flags_changed)
             nursery.start_soon(self._declare)
 
     def problems(self) -> Iterator[tuple[str, str]]:
@@ -214,15 +214,15 @@ class Configurator:
             await self._runner.wait_published()  # the old claims must go before their source is trusted
             self._unwithdrawn = frozenset()
             self._update_policy()
-        await operator_sources.declare(store, written=trusted - {make.PROGRAM}, labelled=labelled)
+        await operator_sources.declare(store, written=(trusted - {make.PROGRAM}) | self._of_others, labelled=labelled)
         return not waiting
 
-    def _labels_changed(self) -> None:
+    def _flags_changed(self) -> None:
         self._trust()
-        self._changed.set()  # a flag of ours may be overruled now, or no longer
+        self._changed.set()  # a flag may be lost, or overruled now, or no longer
 
     def _trust(self) -> None:
-        names = operator_sources.trusted(self._runner.store)
+        names = operator_sources.trusted(self._runner.store, self._of_others)
         if names != self._of_others:
             self._of_others = names
             self._update_policy()

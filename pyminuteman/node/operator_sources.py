@@ -8,6 +8,7 @@ A claim carries no more than the name of its source, and a node need not have th
    the flag, so a name that is stale, or is used for both kinds, gives labels no rights.
 3. A dead node's claims outlast its entries, so it sets a flag of the same name too, until it no longer has that source.
 4. Nodes of 0.2.0 know only the first flag, so that is removed while it is overruled.
+5. Nothing else removes it. So if it is missing, as after etcd was reinstalled, any node that knew it sets it again.
 """
 
 from __future__ import annotations
@@ -65,9 +66,9 @@ def readers_of_labels(store: Store) -> dict[str, NodeId | None]:
     return readers | {entry.key.removeprefix(LABELLED): entry.owner for entry in store.entries(LABELLED)}
 
 
-def trusted(store: Store) -> frozenset[str]:
-    """The names of the sources that only operators write."""
-    return frozenset(_flagged(store, PREFIX) - readers_of_labels(store).keys())
+def trusted(store: Store, before: Collection[str] = ()) -> frozenset[str]:
+    """The names of the sources that only operators write. ``before`` is the last result."""
+    return frozenset(_flagged(store, PREFIX).union(before) - readers_of_labels(store).keys())
 
 
 async def follow(store: Store, prefix: str, changed: Callable[[], object]) -> None:
