@@ -81,7 +81,9 @@ class EtcdStore:
             lease_seconds=limits.lease_seconds,
             entries_max=limits.entries_max,
             on_commit=self._on_commit,
+            on_failure=self._on_failure,
         )
+        self._failed = trio.Event()
         self._ready = trio.Event()
         self._is_complete = False
         self._closed = False
@@ -102,6 +104,14 @@ class EtcdStore:
     def lapses(self) -> Lapses:
         """For the node's own use."""
         return self._lapses
+
+    async def wait_failed(self) -> None:
+        """Internal. Wait until a request to etcd has failed since the last call."""
+        await self._failed.wait()
+        self._failed = trio.Event()
+
+    def _on_failure(self) -> None:
+        self._failed.set()
 
     def _version_of(self, owner: NodeId) -> Version | None:
         return (0, self._indexed_revision) if self._keys.token(owner) in self._mirror.contents else None
@@ -234,6 +244,7 @@ class EtcdStore:
                 except EtcdError as error:
                     self._reading_failures += 1
                     self._reading_problem = f"the data may be out of date: {error}"
+                    self._on_failure()
                 await trio.sleep(self._rng.uniform(*_RETRY_SECONDS))
 
     def end(self) -> None:

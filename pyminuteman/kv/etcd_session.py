@@ -66,6 +66,7 @@ class EtcdSession:
         lease_seconds: float,
         entries_max: int,
         on_commit: Callable[[Sequence[Event]], object],
+        on_failure: Callable[[], object] = lambda: None,
     ) -> None:
         self.entries: dict[str, bytes] = {}
         self.problem = "nothing was written to etcd yet"
@@ -77,6 +78,7 @@ class EtcdSession:
         self._lease_seconds = max(1, math.ceil(lease_seconds))
         self._entries_max = entries_max
         self._on_commit = on_commit
+        self._on_failure = on_failure
         self._token = FencingToken(f"{rng.getrandbits(_TOKEN_BITS):016x}")
         self._token_key = keys.token(owner)
         self._lease = 0
@@ -197,6 +199,7 @@ class EtcdSession:
         self.failures += 1
         self._is_reconciled = False
         self.problem = str(error)
+        self._on_failure()
         self._wake.set()
         if isinstance(error, EtcdUnavailable):
             raise StoreUnavailable(f"etcd cannot be reached, so the change may or may not have been made: {error}") from None

@@ -103,6 +103,10 @@ class GossipStore:
         """For the node's own use."""
         return self._replica.lapses
 
+    async def wait_failed(self) -> None:
+        """Internal. Gossip has no server that could fail."""
+        await trio.sleep_forever()
+
     @property
     def problem(self) -> str:
         if self._closed:

@@ -111,11 +111,12 @@ async def test_a_node_that_starts_during_a_short_outage_records_no_death(tmp_pat
     async with open_fleet(tmp_path) as (fleet, one, two):
         third = await fleet.start(3)
         await fleet.end(third, "stop")
+        newest = two
         for _ in range(2):  # the second outage comes a day after the first
             await trio.sleep(100)
             fleet.cluster.silent.add(3)
             await trio.sleep(20)
-            two = await (fleet.restart(two) if event == "restart" else fleet.start(two.number + 2))
+            newest = await (fleet.restart(newest) if event == "restart" else fleet.start(newest.number + 2))
             await trio.sleep(40)
             fleet.cluster.silent.clear()
         await trio.sleep(DAY)
@@ -131,7 +132,7 @@ async def test_rolling_restarts_do_not_begin_a_dead_hosts_day_again(tmp_path, ho
         fleet.cluster.silent.add(3)
         for pause in (15, DAY - 40):
             await trio.sleep(pause)
-            nodes = [await fleet.restart(node) for node in nodes]
+            nodes[:] = [await fleet.restart(node) for node in nodes]
         await trio.sleep(70)
         fleet.cluster.silent, fleet.cluster.refusing = set(), {3}  # another machine gets the address
         await trio.sleep(20)
@@ -140,14 +141,14 @@ async def test_rolling_restarts_do_not_begin_a_dead_hosts_day_again(tmp_path, ho
 
 @on_virtual_clock
 async def test_a_dead_host_is_called_across_restarts_until_it_is_forgotten(tmp_path):
-    async with open_fleet(tmp_path) as (fleet, one, two):
+    async with open_fleet(tmp_path) as (fleet, first, two):
         network = fleet.cluster.network
         await fleet.end(await fleet.start(3), "crash")
         await fleet.end(await fleet.start(4), "leave")
         await fleet.end(await fleet.start(5), "crash")
         await fleet.start(5, name="successor")
         await trio.sleep(DAY + 100)
-        one = await fleet.restart(one)
+        one = await fleet.restart(first)
         async with open_membership(name="stranger", transport=network.transport("10.0.0.3:61420"), insecure=True) as stranger:
             await trio.sleep(240)
             assert (stranger.members(), await names(one)) == ({}, ["n2", "successor"])

@@ -86,7 +86,7 @@ async def test_a_withdrawal_is_announced_and_lasts_until_the_replacement_has_bee
         await trio.sleep(300)
         assert (runner.stale, runner.state) == (True, BOTH), "by default it is kept"
         runner.set_silence(10, withdraws=True)
-        assert seen == [BOTH, SourceState()]
+        assert seen == [BOTH, BOTH, SourceState()], "the reading, the failure, and the withdrawal"
         runner.reopen(new)
         await trio.sleep(1)
         assert runner.state == SourceState()

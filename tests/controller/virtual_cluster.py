@@ -37,7 +37,7 @@ from pyminuteman.vips.policy import Networks, Policy, Rule
 from tests.controller.kernel_rig import Rig
 
 POLICY = Policy((Rule(vip_networks=Networks("11.0.0.0/8", "12.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
-_HOST = ContextVar("the host that sends a probe", default=0)
+HOST = ContextVar("the host that sends a probe", default=0)
 
 
 class Node:
@@ -130,14 +130,14 @@ class Cluster:
     async def answer(self, check: TCPCheck) -> None:
         host = int(check.address.rpartition(".")[2])
         self.probes[host] += 1
-        is_cut = (host in self._far) != (_HOST.get() in self._far)
+        is_cut = (host in self._far) != (HOST.get() in self._far)
         await trio.sleep(inf if is_cut or host in self.silent else 0)
         if host in self.refusing and not check.refusal_passes:
             raise ConnectionRefused("refused")
 
     async def _run(self, node: Node, limits: StoreLimits | None, task_status: trio.TaskStatus[None]) -> None:
         rng, table = Random(node.seed), DesiredTable(own_addresses=[node.endpoint.address])  # noqa: S311 - of a test
-        _HOST.set(node.number)
+        HOST.set(node.number)
         disk = self.disks and self.disks / str(node.number)
         async with (
             open_membership(

@@ -30,6 +30,7 @@ def problems(observation: Observation) -> list[schema.Problem]:
         vips.of_claims,
         vips.of_backends,
         checks.of_kept_claims,
+        checks.of_store_outage,
         cluster.of_members,
         vips.of_orphans,
         cluster.of_absent_checks,

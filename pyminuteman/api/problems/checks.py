@@ -1,4 +1,4 @@
-"""Health checks that have stopped because this node no longer has their description. Pure."""
+"""Health checks that have stopped because this node no longer has their description, or gets no results. Pure."""
 
 from __future__ import annotations
 
@@ -28,6 +28,20 @@ def of_kept_claims(observation: Observation) -> Found:
                 f"described that since this node started. {_remedy(runner)}"
             )
             yield "check", text
+
+
+def of_store_outage(observation: Observation) -> Found:
+    """VIPs whose checks only other nodes can make, while etcd delivers nothing."""
+    if observation.store.engine != "etcd" or not observation.store.problem:
+        return
+    claims, me = observation.judgement.accepted, str(observation.me.id)
+    own = {(claim.vip.key, backend.key) for claim in claims if claim.node == me for backend in claim.vip.backends}
+    if frozen := {str(claim.vip.key) for claim in claims if _is_unchecked(claim, own, ())}:
+        text = (
+            f"results of the health checks of {abbreviate(sorted(frozen))} are not arriving while etcd fails, so the last ones "
+            "stay in effect. A node that defines a VIP makes its check itself meanwhile"
+        )
+        yield "check", text
 
 
 def _is_unchecked(claim: Claim, elsewhere: Container[object], hosts: Container[str]) -> bool:

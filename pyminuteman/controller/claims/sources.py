@@ -49,6 +49,8 @@ class SourceRunner:
         self.last: SourceState | None = None
         self.stale = False
         self.withdrawn = False
+        self.is_unread = False
+        """Whether it has been reported as failing, and has not been read since, even if it was reopened."""
         self.is_registry = not isinstance(source, PushSource)
         """Whether an empty answer may be a fault of its server. A node sets this from the source's kind."""
         self._before_reopen: SourceState | None = None
@@ -182,8 +184,11 @@ class SourceRunner:
         if stale and not before:
             what = "its VIPs are withdrawn" if withdrawn else "its VIPs stay as they were last read"
             self._emit("source_stale", f"not read for {self._silence_seconds:g} s: {status.reason}; {what}")
-        if withdrawn != self.withdrawn:
-            self.withdrawn = withdrawn
+        is_unread = self._is_reported
+        if status.last_good_at is None:
+            is_unread |= self.is_unread
+        if (withdrawn, is_unread) != (self.withdrawn, self.is_unread):
+            self.withdrawn, self.is_unread = withdrawn, is_unread
             self._changed()
 
     def _emit(self, kind: str, text: str) -> None:
@@ -229,6 +234,7 @@ class Sources:
                 options[runner.name].vouch,
                 runner.gives_orders,
                 runner.is_file,
+                runner.is_unread,
             )
             for runner in self.runners
         ]

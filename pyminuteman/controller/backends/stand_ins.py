@@ -1,0 +1,37 @@
+"""The checks that this node makes only because the results of the backends' own hosts do not arrive. Pure.
+
+A check's port may be open only to the backend's host. So such a check counts only once it has had an answer, or an outage of
+the store alone would take backends out.
+"""
+
+from __future__ import annotations
+
+from pyminuteman.controller.backends.running_checks import CheckKey, Results
+from pyminuteman.health.results import Result
+
+
+class StandIns:
+    """Those of one table.
+
+    Attributes:
+        are_wanted: Set by the caller.
+        unanswered: Those of the ``checks`` that do not count yet.
+    """
+
+    def __init__(self) -> None:
+        self.are_wanted = False
+        self.checks: set[CheckKey] = set()
+        self.unanswered: set[CheckKey] = set()
+
+    def plan(self, checks: set[CheckKey]) -> None:
+        answered = self.checks - self.unanswered
+        self.checks, self.unanswered = checks, checks - answered
+
+    def counting(self, results: Results) -> Results:
+        """The results of all checks, without those that do not count yet."""
+        if not self.unanswered:
+            return results
+        for key in self.unanswered & results.keys():
+            if results[key].has_passed or results[key].failure is Result.FAILED:
+                self.unanswered.remove(key)
+        return {key: health for key, health in results.items() if key not in self.unanswered}

@@ -1,0 +1,85 @@
+"""While the store's server fails, a node makes the checks that it otherwise leaves to the backends' hosts."""
+
+from __future__ import annotations
+
+from collections import Counter
+from math import inf
+
+import pytest
+import trio
+
+from pyminuteman import HealthCheck
+from pyminuteman.api.problems.checks import of_store_outage
+from pyminuteman.controller.status.reader import StatusReader
+from pyminuteman.health.checks import CheckFailed, HTTPCheck
+from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.kv import StoreUnavailable
+from pyminuteman.kv.trio_driver import GossipStore
+from pyminuteman.membership import MembershipConfig
+from tests.controller.kernel_rig import WEB, vip
+from tests.controller.test_cluster_behaviour import all_have
+from tests.controller.virtual_cluster import HOST, open_cluster
+from tests.support.virtual_time import on_virtual_clock
+
+CHECK = HealthCheck("http", port=8008, path="/ready")
+
+
+class World:
+    """Gives the stores a server that can fail, and answers the checks."""
+
+    def __init__(self, monkeypatch):
+        self.problem, self.failing, self.firewalled, self.checks = "", set(), set(), Counter()
+        change_own = GossipStore.change_own
+
+        async def wait_failed(_store):
+            while not self.problem:  # noqa: ASYNC110 - on a virtual clock
+                await trio.sleep(0.5)
+
+        async def write(store, changes):
+            if self.problem:
+                raise StoreUnavailable(self.problem)
+            await change_own(store, changes)
+
+        async def answer(check):
+            host = int(check.address.rpartition(".")[2])
+            self.checks[HOST.get(), host] += 1
+            await trio.sleep(inf if host in self.firewalled - {HOST.get()} else 0)
+            if host in self.failing:
+                raise CheckFailed("answered 503")
+
+        monkeypatch.setattr(GossipStore, "wait_failed", wait_failed)
+        monkeypatch.setattr(GossipStore, "change_own", write)
+        monkeypatch.setattr(GossipStore, "problem", property(lambda _store: self.problem))
+        monkeypatch.setattr(HTTPCheck, "run", answer)
+
+
+async def misses_results(node):
+    return any(of_store_outage(await StatusReader(runner=node.runner, cluster="c", engine="etcd", zone="z").observe()))
+
+
+@pytest.mark.parametrize("whose", ["VIP", "source"])
+@on_virtual_clock
+async def test_roles_are_followed_during_an_outage_and_no_old_result_returns(monkeypatch, whose):
+    world = World(monkeypatch)
+    async with open_cluster() as cluster:
+        cluster.config = MembershipConfig(heartbeat_interval_seconds=2)
+        one, two, client = [await cluster.start() for _ in range(3)]
+        for node in (one, two):
+            node.configure(health={"web": SourceHealthConfig(check=CHECK if whose == "source" else "syn")})
+            node.source.push([vip(WEB, 1, 2, check=CHECK if whose == "VIP" else None)])
+        await trio.sleep(10)
+        world.problem, world.firewalled = "etcd cannot be reached", {1}
+        await trio.sleep(20)
+        await all_have([one, two], {1: 1, 2: 1})
+        assert [await misses_results(node) for node in (one, client)] == [False, True]
+        world.firewalled = set()
+        for world.failing, weights in (({1}, {1: 0, 2: 1}), ({2}, {1: 1, 2: 0})):
+            await all_have([one, two], weights, seconds=20)
+        world.problem = ""
+        for _ in range(160):
+            await trio.sleep(0.5)
+            assert one.kernel.weights() == two.kernel.weights() == weights
+        await all_have([client], weights)
+        world.checks.clear()
+        await trio.sleep(10)
+        assert world.checks.keys() == {(1, 1), (2, 2)}

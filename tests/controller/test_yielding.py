@@ -1,0 +1,121 @@
+"""A node that cannot read a registry yields to the nodes that can."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from pyminuteman import HealthCheck
+from pyminuteman.membership import MembershipConfig
+from pyminuteman.sources.push import PushSource
+from tests.controller.fleet import complaints
+from tests.controller.kernel_rig import WEB, Rig, vip
+from tests.controller.test_cluster_behaviour import all_have
+from tests.controller.virtual_cluster import Node, open_cluster
+from tests.support.virtual_time import on_virtual_clock
+
+OLD, NEW = {21: 1, 22: 1, 23: 1}, {22: 1, 23: 1}
+
+
+class Registry:
+    """One node's way to a registry."""
+
+    def __init__(self):
+        source = PushSource()
+        self.name, self.status, self.states, self.push = "registry:", source.status, source.states, source.push
+
+    def fail(self):
+        self.status.failed(trio.current_time(), "the agent does not answer")
+
+
+@asynccontextmanager
+async def readers(count, disks=None, **settings):
+    async with open_cluster() as cluster:
+        cluster.disks, cluster.config = disks, MembershipConfig(heartbeat_interval_seconds=2)
+        for _ in range(count):
+            source = Registry()
+            source.push([vip(WEB, *OLD, **settings)])
+            await cluster.start(source)
+        await trio.sleep(5)
+        yield cluster, cluster.nodes
+
+
+async def named(node):
+    return [text.partition(" cannot read it")[0] for text in await complaints(node) if "cannot read it" in text]
+
+
+@pytest.mark.parametrize("settings", [{}, {"check": HealthCheck("tcp", port=8008)}], ids=["default check", "own check"])
+@on_virtual_clock
+async def test_a_removal_reaches_all_nodes_and_stays_when_nobody_can_read(settings):
+    async with readers(2, **settings) as (_, (healthy, blind)):
+        healthy.source.push([vip(WEB, *NEW, **settings)])
+        await trio.sleep(20)  # a stalled connection is noticed late
+        blind.source.fail()
+        await all_have([healthy, blind], NEW, seconds=10)
+        assert await complaints(healthy) == []
+        healthy.source.fail()
+        await trio.sleep(15)
+        await all_have([healthy, blind], NEW)
+        for hosts in (NEW, {22: 1, 23: 1, 24: 1}):
+            blind.source.push([vip(WEB, *hosts, **settings)])
+            await all_have([healthy, blind], hosts, seconds=10)
+
+
+@on_virtual_clock
+async def test_nothing_happens_while_the_readings_are_equal_or_nobody_can_read():
+    async with readers(2) as (_, nodes):
+        for node in nodes:
+            node.source.fail()
+            await trio.sleep(15)
+            assert await named(nodes[1]) == []
+        assert len(nodes[0].runner.parts.builder.claims) == 2
+
+
+@pytest.mark.parametrize("seconds_apart", [0, pytest.param(700, marks=pytest.mark.heavy)])
+@on_virtual_clock
+async def test_registries_that_only_share_a_name_stay_apart_and_the_status_names_the_reader(seconds_apart):
+    async with readers(2) as (_, (healthy, blind)):
+        healthy.source.push([vip(WEB, *NEW)])
+        if not seconds_apart:
+            blind.source.push([vip(WEB, 21)])
+        await trio.sleep(seconds_apart + 1)
+        blind.source.fail()
+        await trio.sleep(15)
+        await all_have([healthy, blind], OLD)
+        assert await named(healthy) == ["source web: n2"]
+
+
+@on_virtual_clock
+async def test_a_node_that_restarts_without_its_registry_yields_too(tmp_path):
+    async with readers(2, tmp_path) as (cluster, (healthy, stopped)):
+        await stopped.stop()
+        blind = Node(2, Rig(), Registry())
+        blind.source.fail()
+        await cluster.boot(blind)
+        await trio.sleep(15)
+        healthy.source.push([vip(WEB, *NEW)])
+        await all_have([healthy, blind], NEW, seconds=10)
+
+
+@on_virtual_clock
+async def test_the_old_reading_does_not_return_when_the_last_reader_dies():
+    async with readers(3) as (_, (*blind, healthy)):
+        for node in blind:
+            node.source.fail()
+        healthy.source.push([vip(WEB, *NEW)])
+        await all_have(blind, NEW, seconds=10)
+        await healthy.stop()
+        await trio.sleep(80)
+        await all_have(blind, NEW)
+
+
+@on_virtual_clock
+async def test_the_publishers_yield_to_a_node_that_had_delegated_to_them():
+    async with readers(4) as (_, nodes):
+        (healthy,) = [node for node in nodes if node.runner.controller.delegation.sources]
+        for node in set(nodes) - {healthy}:
+            node.source.fail()
+        healthy.source.push([vip(WEB, *NEW)])
+        await all_have(nodes, NEW, seconds=60)
