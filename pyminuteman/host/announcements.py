@@ -85,7 +85,8 @@ class VIPAddresses:
             forms[Announce.ROUTE] = links.routed(link)
         return forms
 
-    def _form_of(self, address: str) -> Announce:
+    def form_of(self, address: str) -> Announce:
+        """Internal. The way in which this address is announced."""
         if self.mode is Announce.ADDRESS and address in self._routed:
             return Announce.ROUTE
         return self.mode
@@ -121,7 +122,7 @@ class VIPAddresses:
         forms = self._forms(links, link)
         for form, present in forms.items():
             for address in present & vips:
-                wanted = self._form_of(address)
+                wanted = self.form_of(address)
                 if wanted is not form and not links.change(wanted, link, [address], add=True):
                     links.change(form, link, [address], add=False)
                     changed.add(address)
@@ -232,8 +233,8 @@ class VIPAddresses:
     def _add(self, links: Links, addresses: frozenset[str], source: str | None) -> dict[str, int]:
         link = self._device(links)
         failed: dict[str, int] = {}
-        for form in set(map(self._form_of, addresses)):
-            alike = [address for address in addresses if self._form_of(address) is form]
+        for form in set(map(self.form_of, addresses)):
+            alike = [address for address in addresses if self.form_of(address) is form]
             failed |= links.change(form, link, alike, add=True, source=source)
         return failed
 

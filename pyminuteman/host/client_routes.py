@@ -115,8 +115,8 @@ class ClientRoutes:
         before = self._sources_of([routes[route.address] for route in wanted if route.address in routes])
         replaced = before - self._sources_of(wanted) - needs.addresses
         if marks := [mark for one in replaced if (mark := self._route(one, link, one, has_udp=False))]:
-            failed |= self._add(links, link, marks)
-        return failed | self._add(links, link, wanted)
+            failed |= self.add(links, link, marks)
+        return failed | self.add(links, link, wanted)
 
     def _of_others(self, links: Links, link: Link | None) -> frozenset[str]:
         return links.elsewhere(link).difference(self._floating)
@@ -150,7 +150,8 @@ class ClientRoutes:
             return None
         return Route(address, link.index, source=source)
 
-    def _add(self, links: Links, link: Link, wanted: list[Route]) -> dict[str, int]:
+    def add(self, links: Links, link: Link, wanted: list[Route]) -> dict[str, int]:
+        """Add these routes and their sources. Return the error number of each address that failed."""
         routes = self._read(links, link)
         failed = dict(links.change(self._mode, link, self._sources_of(wanted), add=True))
         outdated = [routes[route.address] for route in wanted if routes.get(route.address, route) != route]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 from pyminuteman.host.announcements import DEVICE, VIPAddresses
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.interfaces.links import Announce, Link, Links
 from pyminuteman.host.journal import Journal, namespace_id
+from pyminuteman.host.places import ADDRESS_STEP, DEVICE_STEP, Place, Places, vacate
 
 _WHY: Final = (
     "IPVS receives packets for a VIP from other machines and containers only if the VIP is an address of this host. "
@@ -19,7 +21,7 @@ _WHY_ANNOUNCED: Final = "if a VIP is not an address of this host, its packets ar
 class DummyDevice:
     """The set-up step that creates the dummy device and brings it up."""
 
-    name = "device"
+    name = DEVICE_STEP
 
     def __init__(self, journal: Journal, netns: str | None = None, device: str = DEVICE) -> None:
         self._journal, self._netns, self._device = journal, netns, device
@@ -60,6 +62,19 @@ class DummyDevice:
         self._journal.forget(namespace, self.name)
         return removed
 
+    def prune(self, needed: Collection[str]) -> None:
+        """Remove the other devices that we have created, unless somebody has given them an address."""
+        namespace = namespace_id(self._netns)
+        created = {device for device, state in self._journal.recall(namespace, self.name).items() if state == "absent"}
+        for device in created.difference(needed):
+            with Links(self._netns) as links:
+                link = links.get(device)
+                if link is not None and link.kind == "dummy":
+                    if not links.is_bare(link):
+                        continue
+                    links.delete(link)
+            self._journal.forget(namespace, self.name, [device])
+
     def _finding(self, severity: Severity, what: str, fix: str) -> Finding:
         return Finding("host.device", severity, what, _WHY, fix, fixable=True)
 
@@ -67,10 +82,12 @@ class DummyDevice:
 class AnnouncementStep:
     """The set-up step for VIP addresses. Other addresses on our device are withdrawn, and restored by undo."""
 
-    name = "addresses"
+    name = ADDRESS_STEP
 
-    def __init__(self, journal: Journal, addresses: VIPAddresses) -> None:
-        self._journal, self._addresses = journal, addresses
+    def __init__(self, journal: Journal, addresses: VIPAddresses, *, announces: bool = True) -> None:
+        self._addresses = addresses
+        self._places = Places(journal, addresses.netns, addresses.device)
+        self._configured = Place(addresses.mode, addresses.device) if announces else None
 
     def check(self) -> Finding:
         how = "as addresses" if self._addresses.mode is Announce.ADDRESS else "by local routes"
@@ -79,22 +96,29 @@ class AnnouncementStep:
 
     def remember(self) -> None:
         """Record the addresses that are present before our first change."""
-        namespace = namespace_id(self._addresses.netns)
-        if self.name not in self._journal.steps(namespace):
-            before = dict.fromkeys(sorted(self._addresses.present()), "there")
-            self._journal.remember(namespace, self.name, {"mode": self._addresses.mode.name, **before})
+        self._places.enter(self._addresses)
 
     def apply(self) -> None:
         """Nothing to do until there are VIPs."""
 
     def undo(self) -> bool:
-        namespace = namespace_id(self._addresses.netns)
-        before = self._journal.recall(namespace, self.name)
-        if not before:
-            return False
-        present, earlier = self._addresses.present(), before.keys() - {"mode"}
-        self._addresses.withdraw(present - earlier)
-        self._addresses.announce(earlier - present)
-        had_routes = self._addresses.unroute_clients()
-        self._journal.forget(namespace, self.name)
-        return present != earlier or had_routes
+        """Put every place that we have used back as it was, whatever the settings are now."""
+        netns, found, changed = self._addresses.netns, self._places.found(), False
+        for place in self._places.used():
+            earlier = found.get(place, frozenset())
+            changed |= bool(vacate(netns, place, None, vips=frozenset(), spared=earlier).gone)
+            with VIPAddresses(netns, place.device, place.mode) as addresses:
+                if place == self._configured:  # without a daemon, users add the addresses of their VIPs themselves
+                    added = addresses.present() - earlier
+                    addresses.withdraw(added)
+                    changed |= bool(added)
+                changed |= addresses.unroute_clients()
+        for place, earlier in found.items():
+            with Links(netns) as links, VIPAddresses(netns, place.device, place.mode) as addresses:
+                if links.get(place.device) is not None:
+                    missing = earlier - addresses.present()
+                    addresses.announce(missing)
+                    changed |= bool(missing)
+        self._addresses.close()  # what it has read is out of date
+        self._places.forget()
+        return changed

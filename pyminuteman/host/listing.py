@@ -37,6 +37,8 @@ class Listing:
         self._addresses: frozenset[str] = frozenset()
         self._elsewhere: frozenset[str] = frozenset()
         self._leased: frozenset[str] = frozenset()
+        self.lingering: frozenset[str] = frozenset()
+        """Addresses of ours that may still be on the device of earlier settings."""
         self._there: frozenset[ServiceKey] = frozenset()
         self._ours: set[ServiceKey] = set()
         """Includes removed services while IPVS has them, so that they do not pass for others'."""
@@ -98,7 +100,7 @@ class Listing:
     def _read_others(self, *, with_services: bool) -> None:
         if self._settings.announce != "none":
             with self._device() as device:
-                self._elsewhere = device.elsewhere()
+                self._elsewhere = device.elsewhere() - self.lingering
         if floating := self._settings.floating:
             try:
                 present = leases.read_addresses(self._settings.device, self._netns)

@@ -9,7 +9,7 @@ import os
 import socket
 import time
 import weakref
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
@@ -160,6 +160,11 @@ class Links:
         """The virtual addresses on a device that the kernel may choose as the source of other traffic."""
         return frozenset(one.address for one in self._single_addresses(link) if _may_be_a_source(one))
 
+    def is_bare(self, link: Link) -> bool:
+        """Whether a device has no address but the link-local one that the kernel gives it."""
+        found = filter(None, map(messages.decode_address, self._dump_addresses(link.index)))
+        return all(entry.address.startswith("fe80:") for entry in found if entry.device == link.index)
+
     def elsewhere(self, link: Link | None) -> frozenset[str]:
         """The addresses of all other devices."""
         own = 0 if link is None else link.index
@@ -210,6 +215,13 @@ class Links:
         if add and how is Announce.ADDRESS:
             self._wait_until_local(one for one in ordered if ":" in one and one not in failed)
         return failed
+
+    @staticmethod
+    def removals(how: Announce, link: Link, addresses: Iterable[str]) -> Iterator[tuple[str, Request]]:
+        """The requests for :meth:`carry_out` that remove virtual addresses."""
+        for address in addresses:
+            for request in _requests(how, link, address, add=False, source=None):
+                yield address, request
 
     def carry_out(self, requests: Sequence[tuple[str, Request]], *, add: bool) -> dict[str, int]:
         """Add or remove, by requests that each belong to an address. Return the first error of each address that failed."""

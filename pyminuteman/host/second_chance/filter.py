@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -146,16 +146,27 @@ def check_second_chance(engine: EngineName, netns: str | None = None) -> Finding
     return Finding(identity, Severity.OK, f"failing connections can get a second chance, through {trial.tool}", _WHY)
 
 
-def remove_leftovers(netns: str | None = None) -> bool:
+def remove_abandoned(netns: str | None) -> None:
+    """Remove the rules of the slots that no process has. The next listener would get their reports beside its own."""
+    with ExitStack() as held:
+        free = []
+        for slot in SLOTS:
+            with suppress(HostSetupError):  # it is taken
+                held.enter_context(closing(Listener(netns, [slot])))
+                free.append(slot)
+        remove_leftovers(netns, free)
+
+
+def remove_leftovers(netns: str | None = None, slots: Collection[int] = SLOTS) -> bool:
     """Remove the rules that killed processes have left, which have no effect; return whether there were any."""
     nft = Nft(netns)
     tables = nft.run("list", "tables").output.splitlines()
-    text = "".join(rules.nft_remove(slot) for slot in SLOTS if f"table inet {rules.nft_table(slot)}" in tables)
+    text = "".join(rules.nft_remove(slot) for slot in slots if f"table inet {rules.nft_table(slot)}" in tables)
     removed = bool(text) and not nft.attempt(text)
     for tool in (*variants(4, netns), *variants(6, netns)):
         with suppress(HostSetupError):  # a tool that does not work has left nothing
             saved = tool.read()
-            text = "".join(rules.iptables_remove(slot, saved) for slot in SLOTS)
+            text = "".join(rules.iptables_remove(slot, saved) for slot in slots)
             tool.write(text)
             removed |= bool(text)
     return removed

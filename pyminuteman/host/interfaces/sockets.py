@@ -1,0 +1,50 @@
+"""Reads which addresses this host's own programs connect from (Documentation/networking/proc_net_tcp.rst). Calls block."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from pyminuteman.addresses import format_address
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.namespaces import in_namespace
+
+_UNCONNECTED: Final = frozenset({"06", "07", "0A"})
+"""TCP_TIME_WAIT, TCP_CLOSE and TCP_LISTEN of include/net/tcp_states.h. UDP has the same numbers."""
+_IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
+
+
+def sources_in_use(netns: str | None) -> frozenset[str]:
+    """The local addresses of the TCP and UDP sockets that are connected to another address.
+
+    Raises:
+        HostSetupError: The sockets cannot be listed.
+    """
+    try:
+        return frozenset(map(_decode, in_namespace(netns, _read)))
+    except OSError as error:
+        raise HostSetupError("addresses", f"the open sockets cannot be listed: {error}") from error
+
+
+def _read() -> set[str]:
+    sources = set()
+    for name in ("tcp", "udp", "tcp6", "udp6"):
+        # A kernel without IPv6 lacks two of them.
+        with suppress(FileNotFoundError), Path("/proc/thread-self/net", name).open(encoding="ascii") as lines:
+            next(lines, None)  # the headings
+            for line in lines:
+                _, local, remote, state, _ = line.split(maxsplit=4)
+                source = local.partition(":")[0]
+                if state in _UNCONNECTED:
+                    continue
+                if source != remote.partition(":")[0]:
+                    sources.add(source)
+    return sources
+
+
+def _decode(text: str) -> str:
+    """The kernel prints each four bytes as a number in the host's byte order."""
+    packed = b"".join(int(text[start : start + 8], 16).to_bytes(4, sys.byteorder) for start in range(0, len(text), 8))
+    return format_address(packed.removeprefix(_IPV4_MAPPED))
