@@ -32,7 +32,7 @@ class Leftovers:
         self._settings, self._journal, self._netns, self._addresses = settings, journal, netns, addresses
         self._places = Places(journal, netns, settings.device)
         self._device = DummyDevice(journal, netns, settings.device)
-        self._filter = FirewallStep(journal, "auto", Parts(masquerade=False))  # a removal needs none of NAT's modules
+        self._filter = FirewallStep(journal, "auto", Parts(masquerade=False), netns)  # a removal needs none of NAT's modules
         self._arp = ARPSettings(journal, netns)
         self.lingering: frozenset[str] = frozenset()
 
