@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -134,3 +135,16 @@ def test_a_drained_udp_port_keeps_its_backends_without_a_weight() -> None:
         run.desired.set_host_ports({port: dns}, are_drained=are_drained)
         run.sync()
         assert [row.weight for row in run.table[port]] == [int(not are_drained)] * len(BACKENDS)
+
+
+@pytest.mark.parametrize(
+    ("change", "stays"), [({}, False), ({"exclude": ("192.0.2.0/24",)}, True), ({"managed": ("192.0.2.0/24",)}, True)]
+)
+def test_the_service_of_a_former_floating_address_goes_like_a_closed_port(tmp_path: Path, change: dict, stays: bool) -> None:
+    kernel, vip = FakeKernel(), VIP.tcp("192.0.2.10", 80, BACKENDS)
+    for options in ({"floating": ("192.0.2.10",)}, change):
+        run = Run(kernel, tmp_path / "ledger.json")
+        run.programmer.options = replace(run.programmer.options, drain_seconds=60, **options)
+        run.desired.put(vip.key, [Claim(vip)])
+        assert run.sync().losses.held is None
+    assert (ServiceKey.tcp("192.0.2.10", 80).packed in kernel.services) == stays
