@@ -32,7 +32,7 @@ FOR_COVERAGE = (
     "controller/test_kernel_sync.", "controller/test_laggards.", "controller/test_large_tables.",
     "controller/test_moving_names.", "controller/test_removals.", "controller/test_retirement.", "controller/test_suspects.",
     "controller/test_sync_schedule.", "controller/test_work_of_absences.", "controller/test_store_outages.",
-    "controller/test_yielding.", "membership/test_restarts.",
+    "controller/test_yielding.", "controller/test_caps.", "membership/test_restarts.",
 )  # fmt: skip
 """Costly files that coverage needs. `make test` leaves out those of their tests that `make coverage` runs."""
 

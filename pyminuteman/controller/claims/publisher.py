@@ -3,7 +3,8 @@
 1. A change is one write. A large one is split so that other tasks can run in between, additions first; if the store is full,
    deletions first.
 2. A refused VIP does not block others. If its head is refused and the store has no earlier one, its backends are not written.
-3. When the store fills up, earlier sources win, and a VIP gets as many backends as fit. Further new entries are not tried.
+3. :mod:`~pyminuteman.controller.claims.room` chooses what fits. If other nodes have filled the store meanwhile, earlier sources
+   win, and a VIP gets as many backends as fit. Further new entries are not tried.
 4. A refusal causes one event, and shows in the status while it lasts.
 """
 
@@ -12,14 +13,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import chain, groupby
+from operator import sub
 from typing import Final
 
 import trio
 
 from pyminuteman._util.differences import differences
 from pyminuteman._util.time_slice import TimeSlice
-from pyminuteman.controller.claims.entries import PREFIX, PREFIXES
 from pyminuteman.controller.claims.own import ClaimEntries
+from pyminuteman.controller.claims.room import Room, head_key, reserve_of
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.kv.errors import InvalidKeyError, StoreError, StoreLimitError, TooManyKeys
 from pyminuteman.kv.store import Store
@@ -52,18 +54,40 @@ class Publisher:
         self._refused: dict[str, str] = {}
         self._headless: set[str] = set()
         self._full = ""
+        self._room = Room()
+        self._nearest_limit = ""
         self._reported_error = ""
         self.unpublished: Mapping[str, str] = {}
         """The VIPs and other entries that are not fully published, with the reason."""
         self.touched: frozenset[str] = frozenset()
         """The keys that the last :meth:`publish` has tried to write or delete."""
 
+    def fit(self, claims: ClaimEntries, others: int, nodes: int) -> ClaimEntries:
+        """What the next :meth:`publish` is to get of these claims, beside so many other entries, in a cluster of that size."""
+        limits, (own, foreign) = self._store.limits, self._beside_ours()
+        rooms = {
+            "own_keys_max": (limits.own_keys_max - own, reserve_of(limits.own_keys_max)),
+            "entries_max": (limits.entries_max - foreign, reserve_of(limits.entries_max, nodes)),
+        }
+        self._nearest_limit = min(rooms, key=lambda name: sub(*rooms[name]))
+        size, reserve = rooms[self._nearest_limit]
+        return claims._replace(entries=self._room.fit(claims.entries, self._before, size - others, reserve))
+
     def room_beside(self, entries: int) -> int:
         """How many entries of less importance this node may publish beside so many others."""
-        limits = self._store.limits
-        of_others = int(self._store.metrics().get("store_entries", 0)) - len(self._before)
-        shared = int(limits.entries_max * _SHARE_OF_STORE) - of_others
-        return max(0, min(limits.own_keys_max - _RESERVED, shared) - entries)
+        limits, (own, foreign) = self._store.limits, self._beside_ours()
+        shared = int(limits.entries_max * _SHARE_OF_STORE) - foreign
+        return max(0, min(limits.own_keys_max - own - _RESERVED, shared) - entries)
+
+    def _beside_ours(self) -> tuple[int, int]:
+        """How many entries that are not ours to write this node has, and how many the whole store has."""
+        self._read_own()
+        ours, total = len(self._before), int(self._store.metrics().get("store_entries", 0))
+        return len(self._store.own()) - ours, total - ours
+
+    def _read_own(self) -> None:
+        if not self._is_known:
+            self._before = {key: value for key, value in self._store.own().items() if key.startswith(self._prefixes)}
 
     async def publish(self, claims: ClaimEntries, others: Mapping[str, bytes]) -> float | None:
         """Replace all entries under our prefixes. Calls must not overlap.
@@ -72,8 +96,7 @@ class Publisher:
             Seconds until a retry; None if retrying the same entries would not help.
         """
         await trio.lowlevel.checkpoint()  # computing the entries has already held the loop
-        if not self._is_known:
-            self._before = {key: value for key, value in self._store.own().items() if key.startswith(self._prefixes)}
+        self._read_own()
         self._is_known = False
         entries = {**claims.entries, **others}
         changed, self._gone = differences(self._before, entries)
@@ -90,6 +113,10 @@ class Publisher:
         if not self._refused:
             self._before, self._is_known = entries, True
         limit = self._limit()
+        if self._room.cut_short:
+            limit = self._nearest_limit
+            self._full = f"the store has no room for more entries of VIPs; the limit is {getattr(self._store.limits, limit)}"
+            self._refused |= dict.fromkeys(self._room.cut_short, self._full)
         self._report_refusals(claims, limit)
         await trio.lowlevel.checkpoint()
         return _FULL_RETRY_SECONDS if limit == "entries_max" else None
@@ -101,7 +128,7 @@ class Publisher:
                 return
         turn = TimeSlice()
         for at in range(0, len(changed), _ENTRIES_AT_ONCE):
-            groups = groupby(changed[at : at + _ENTRIES_AT_ONCE], lambda entry: _head(entry[0]))
+            groups = groupby(changed[at : at + _ENTRIES_AT_ONCE], lambda entry: head_key(entry[0]))
             await self._publish_groups([list(group) for _, group in groups])
             await turn.pause_if_over()
         await self._delete_gone()
@@ -120,8 +147,7 @@ class Publisher:
             await self._store.change_own(dict(chain.from_iterable(groups)))
         except (InvalidKeyError, StoreLimitError) as error:
             if isinstance(error, TooManyKeys) and self._gone:
-                await self._delete_gone()  # which makes room
-                await self._publish_groups(groups)
+                await self._replace(groups)
             elif len(groups) > 1:
                 middle = len(groups) // 2
                 await self._publish_groups(groups[:middle])
@@ -132,18 +158,30 @@ class Publisher:
             else:
                 self._refuse(groups[0][0][0], error)
 
+    async def _replace(self, groups: Sequence[_Group]) -> None:
+        """Make room by deleting. A VIP loses its old backends in the write that adds its new ones, if that is enough."""
+        heads = {head_key(group[0][0]) for group in groups}
+        old = dict.fromkeys(key for key in self._gone if head_key(key) in heads)
+        try:
+            await self._store.change_own({**dict(chain.from_iterable(groups)), **old})
+        except (InvalidKeyError, StoreLimitError):
+            await self._delete_gone()
+            await self._publish_groups(groups)
+        else:
+            self._gone = [key for key in self._gone if key not in old]
+
     def _worth_trying(self, groups: Sequence[_Group]) -> Sequence[_Group]:
         """Drop backends of refused heads and, if the store is full, all new entries."""
-        groups = [group for group in groups if _head(group[0][0]) not in self._headless]
+        groups = [group for group in groups if head_key(group[0][0]) not in self._headless]
         if not self._full:
             return groups
         for group in groups:
             if any(key not in self._before for key, _ in group):
-                self._refused[_head(group[0][0])] = self._full
+                self._refused[head_key(group[0][0])] = self._full
         return [kept for group in groups if (kept := [entry for entry in group if entry[0] in self._before])]
 
     def _refuse(self, key: str, error: StoreError) -> None:
-        head = _head(key)
+        head = head_key(key)
         self._refused[head] = str(error)
         if key == head and key not in self._before:
             self._headless.add(head)
@@ -172,8 +210,3 @@ class Publisher:
         if len(others) > _MAX_REPORTED:
             more = len(others) - _MAX_REPORTED
             self._emit("refused", f"{more} more VIPs are not published, or not completely; see /v1/status", {"count": more})
-
-
-def _head(key: str) -> str:
-    """The key of an entry's claim head; for other entries, the key itself."""
-    return PREFIX + key.split("/", 2)[1] if key.startswith(PREFIXES) else key
