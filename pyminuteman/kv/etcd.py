@@ -105,6 +105,11 @@ class EtcdStore:
         """For the node's own use."""
         return self._lapses
 
+    @property
+    def loss(self) -> str:
+        """Internal. This engine has no file that could be damaged."""
+        return ""
+
     async def wait_failed(self) -> None:
         """Internal. Wait until a request to etcd has failed since the last call."""
         await self._failed.wait()

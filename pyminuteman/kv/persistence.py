@@ -5,6 +5,8 @@
 2. Only the persistence task waits for the disk. Disk errors are logged, counted and retried. If the disk is unwritable at the
    start (full, for example), the database is read from a copy in memory.
 3. A database of a later release is rejected untouched. A damaged one is renamed, and the node syncs from its peers.
+4. SQLite silently ignores the damaged rest of a WAL (fileformat.html, "Checksum Algorithm"). No source would bring shared
+   values back, so they go on into the main file at once, where damage is noticed.
 
 Methods block: from trio, call them in a thread, one at a time.
 """
@@ -13,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import shutil
 import sqlite3
 import tempfile
@@ -69,18 +72,23 @@ class _DiskError(StoreDatabaseError):
 class StoreDatabase:
     """The database file, with its ``-wal`` and ``-shm``, used by one process.
 
+    Attributes:
+        loss: What is wrong with the file that was found; empty if nothing is, or there was none.
+
     Raises:
         StoreDatabaseError: A later release wrote it, it belongs to something else, or the path is unusable. It is unchanged.
     """
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self.loss = ""
         self._connection: sqlite3.Connection | None = None
         has_parent = path.parent.is_dir() or spare_of(path.parent) is not None  # then it is made when the disk allows
         if path.is_dir() or not has_parent:
             raise StoreDatabaseError(
                 f"{path}: cannot be used as the store's database: it is a directory, or its parent is not one"
             )
+        self._was_there = os.path.exists(path)  # noqa: PTH110 - Path.exists raises if the directory is closed
         with contextlib.suppress(_DiskError):  # write() reports it
             self._connect()
 
@@ -121,6 +129,9 @@ class StoreDatabase:
                 _write_states(transaction, batch.states)
         except sqlite3.Error as error:
             raise StoreDatabaseError(f"{self._path}: {error}") from error
+        if batch.states:
+            with contextlib.suppress(sqlite3.Error):  # the batch is safe in the WAL
+                connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     # -- internals -----------------------------------------------------------------------------------------------------
 
@@ -149,6 +160,10 @@ class StoreDatabase:
     def _refused(self, error: Exception) -> _DiskError:
         self.close()
         self._connection = None
+        if not self._was_there:  # the next start would take the file for one that has been emptied
+            with contextlib.suppress(OSError):
+                if not self._path.stat().st_size:
+                    self._path.unlink()
         return _DiskError(f"{self._path}: {error}")
 
     def _prepare(self, connection: sqlite3.Connection) -> None:
@@ -165,6 +180,8 @@ class StoreDatabase:
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")
         if not tables:
+            if self._was_there:  # SQLite takes an empty file for a new database
+                self._note_loss("is empty")
             connection.executescript(
                 f"BEGIN IMMEDIATE; PRAGMA application_id = {_APPLICATION_ID}; "
                 f"PRAGMA user_version = {SCHEMA_VERSION};{_SCHEMA}COMMIT;"
@@ -182,7 +199,8 @@ class StoreDatabase:
                     self._prepare(connection)
                     return _load(connection)
         except (OSError, *_DAMAGE) as error:
-            _log.warning("%s cannot be read (%s): going on without it", self._path, error)
+            if self._was_there:
+                self._note_loss(f"cannot be read ({error})")
             return Stored([], [])
 
     def _set_aside(self, error: Exception) -> None:
@@ -194,7 +212,12 @@ class StoreDatabase:
                 self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
         except OSError as refused:
             raise _DiskError(f"{self._path}: damaged, and cannot be set aside: {refused.strerror}") from refused
-        _log.warning("%s is damaged (%s): set aside as %s, and going on without it", self._path, error, aside.name)
+        self._note_loss(f"is damaged ({error}): set aside as {aside.name}")
+
+    def _note_loss(self, fault: str) -> None:
+        if not self.loss:
+            self.loss = f"{self._path} {fault}. Drains, weights and other shared values may be gone"
+            _log.warning("%s, unless another node has them", self.loss)
 
 
 _DAMAGE: Final = (sqlite3.DatabaseError, ValueError, TypeError, msgpack.UnpackException)

@@ -98,6 +98,11 @@ class Replica:
         """Whether the initial sync has finished, or there are no other nodes."""
         return self._is_ready
 
+    @property
+    def has_synced(self) -> bool:
+        """Whether it is ready because of a neighbour, and not for lack of one."""
+        return self._replication.sync_progress >= READY
+
     def restore(self, logs: Iterable[Log], states: Iterable[tuple[SharedKey, State]], now: float) -> dict[str, bytes]:
         """Load the state from disk, and return our previous entries for :meth:`start`.
 
@@ -172,7 +177,7 @@ class Replica:
         if self._replication.needs_repair:
             self._replication.needs_repair = False
             self._compare_soon(now)
-        self._is_ready = self._is_ready or self._replication.sync_progress >= READY
+        self._is_ready = self._is_ready or self.has_synced
         return outputs
 
     def wake(self, now: float) -> list[Output]:

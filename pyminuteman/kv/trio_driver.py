@@ -103,6 +103,13 @@ class GossipStore:
         """For the node's own use."""
         return self._replica.lapses
 
+    @property
+    def loss(self) -> str:
+        """Internal. What was wrong with the database, until another node has restored its contents."""
+        if self._database is None or self._replica.has_synced:
+            return ""
+        return self._database.loss
+
     async def wait_failed(self) -> None:
         """Internal. Gossip has no server that could fail."""
         await trio.sleep_forever()

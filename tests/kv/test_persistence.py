@@ -305,3 +305,13 @@ def test_loading_a_hundred_thousand_entries_takes_a_few_calls_for_each(tmp_path:
     few, many = calls_to_load(tmp_path / "few.db", 50), calls_to_load(tmp_path / "many.db", 500)
     assert many < 11 * few, "ten times the entries take ten times the work"
     assert many < 30 * 100_000
+
+
+def test_shared_values_do_not_depend_on_the_write_ahead_log(path: Path) -> None:
+    copy = path.with_name("copy.db")
+    with StoreDatabase(path) as database:
+        database.write(Batch([], [(SET, pack_state(a_state()))]))
+        copy.write_bytes(path.read_bytes())
+    with StoreDatabase(copy) as database:
+        assert database.load().states == [(SET, a_state())]
+        assert not database.loss
