@@ -27,7 +27,9 @@ class SocketProbeError(OSError):
 
 
 @contextmanager
-def listening_unix(path: Path, group: int | None = None, *, backlog: int = BACKLOG) -> Iterator[socket.socket]:
+def listening_unix(
+    path: Path, group: int | None = None, *, backlog: int = BACKLOG, mode: int = SOCKET_MODE
+) -> Iterator[socket.socket]:
     """A unix socket that listens at ``path``, for its owner and its group; removed at the end if it is still ours.
 
     Raises:
@@ -42,7 +44,7 @@ def listening_unix(path: Path, group: int | None = None, *, backlog: int = BACKL
         try:
             if group is not None:
                 os.chown(path, -1, group)
-            path.chmod(SOCKET_MODE)
+            path.chmod(mode)
             listener.listen(backlog)
             listener.setblocking(False)
             yield listener

@@ -25,7 +25,7 @@ from pyminuteman.api.options import ApiOptions, load_tokens, tls_context
 from pyminuteman.api.page import WebPage
 from pyminuteman.api.page_routes import page_routes
 from pyminuteman.api.routes import Routes
-from pyminuteman.api.sockets import listening_tcp, listening_unix
+from pyminuteman.api.sockets import group_id, listening_tcp, listening_unix
 from pyminuteman.controller.node_api import NodeAPI
 
 
@@ -112,7 +112,7 @@ async def open_api(
         group, tcp = None, None
         if options.socket is not None:
             listener = stack.enter_context(listening_unix(options.socket, options.group))
-            group = options.socket.stat().st_gid
+            group = group_id(options.group)
             listeners.append((trio.SocketListener(trio.socket.from_stdlib_socket(listener)), lambda: None))
         if options.tcp is not None:
             listener = stack.enter_context(listening_tcp(options.tcp))

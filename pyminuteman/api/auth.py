@@ -1,6 +1,6 @@
 """Access control and request limits.
 
-1. Over the unix socket anyone who can connect may read; root, the daemon's user and the socket's group may write.
+1. Over the unix socket anyone who can connect may read; root, the daemon's user and ``api.group`` may write.
 2. Over TCP everything but ``/healthz`` needs a token or a verified certificate. Against DNS rebinding, ``Host`` must be an
    address, ``localhost`` or a configured name.
 3. Cross-site requests are rejected (``Origin``, ``Sec-Fetch-Site``), and there is no CORS. Writes must be JSON, and over TCP
@@ -79,7 +79,7 @@ class GuardLimits:
 class Guard:
     """ASGI middleware that enforces the rules above.
 
-    ``group`` is the socket's gid and ``owner`` the daemon's uid. ``tokens`` and ``hosts`` may be replaced at any time.
+    ``group`` is the gid of ``api.group``, and ``owner`` the daemon's uid. ``tokens`` and ``hosts`` may be replaced at any time.
 
     Attributes:
         tokens: Tokens accepted over TCP; None accepts none.

@@ -23,10 +23,11 @@ def listening_unix(path: Path, group: str = "") -> Iterator[socket.socket]:
         ConfigurationError: The path exists and is not a socket.
         HostNotReady: The path is in use or not accessible at present.
     """
-    gid = _group_id(group)
+    gid = group_id(group)
+    mode = 0o600 if gid is None else listening.SOCKET_MODE  # the socket then has this process's primary group
     with ExitStack() as stack:
         try:
-            listener = stack.enter_context(listening.listening_unix(path, gid))
+            listener = stack.enter_context(listening.listening_unix(path, gid, mode=mode))
         except FileExistsError:
             raise ConfigurationError(path, "api.socket", "exists and is not a socket; it was left alone") from None
         except OSError as error:
@@ -34,7 +35,7 @@ def listening_unix(path: Path, group: str = "") -> Iterator[socket.socket]:
         yield listener
 
 
-def _group_id(group: str) -> int | None:
+def group_id(group: str) -> int | None:
     """The gid, or None for an unknown group: then only root and this process's user may connect."""
     try:
         return grp.getgrnam(group).gr_gid

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import grp
 import json
+import os
 import shutil
 import socket
 import ssl
@@ -85,10 +87,13 @@ async def ask_as(path: Path, request: bytes, *, user: int, groups: list[int]) ->
 
 
 @pytest.mark.trio
-async def test_the_socket_is_for_owner_and_group(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("group", "mode"), [(grp.getgrgid(os.getegid()).gr_name, 0o660), ("", 0o600), ("no-such-group", 0o600)]
+)
+async def test_the_socket_is_for_its_owner_and_only_the_named_group(tmp_path: Path, group: str, mode: int) -> None:
     path = tmp_path / "api.sock"
-    async with open_api(Double(), ApiOptions(socket=path)):
-        assert stat.S_IMODE(path.stat().st_mode) == 0o660
+    async with open_api(Double(), ApiOptions(socket=path, group=group)):
+        assert stat.S_IMODE(path.stat().st_mode) == mode
     assert not path.exists()
 
 
