@@ -9,6 +9,7 @@ from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVI
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.health.wrapped import unwrapped
 from pyminuteman.ipvs import Protocol
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
@@ -89,3 +90,10 @@ def test_incremental_check_targets_equal_fresh_ones() -> None:
         assert walked.of_vips() == fresh.of_vips()
         assert walked.elsewhere(daemons) == fresh.elsewhere(daemons)
         assert walked.of_others(backends, here) == fresh.of_others(backends, here)
+
+
+def test_a_check_goes_where_the_own_source_says_whatever_another_node_lists() -> None:
+    health = {"files": SourceHealthConfig(check=HealthCheck("http", port=8008, headers={"Key": "hush"}))}
+    found = targets(Sources(runners=[runner("files", VIP.tcp("11.0.0.1", 80, [Backend("10.0.0.5", 80)]))], health=health))
+    moved = Backend("10.0.0.5", 80, agent="10.0.0.1", local=BackendKey("10.0.0.66", 80))
+    assert unwrapped(found.listed(moved).check).address == "10.0.0.5"
