@@ -27,6 +27,7 @@ from urllib.parse import unquote, unquote_plus, urlsplit, urlunsplit
 from pyminuteman._system.tls import verifying_context
 from pyminuteman._util.encodings import decode
 from pyminuteman._util.strings import printable
+from pyminuteman._util.urls import hide_secrets, logins_in
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.extras import needs_extra
 
@@ -156,14 +157,15 @@ def _strerror(error: OSError) -> str:
 
 
 def without_secrets(url: str) -> str:
-    """Strip user, password, query and fragment, which may hold tokens, and mask unprintable characters."""
+    """A server's name for messages: its URL without login, query and fragment, and with printable characters only."""
+    shown = hide_secrets(url)
     try:
-        parts = urlsplit(url)
+        parts = urlsplit(shown)
         host, number = parts.hostname or "", parts.port
     except ValueError:
         return "(no URL)"
-    if not host and "@" in parts.path:  # in user:password@host, urlsplit sees a scheme and a path
-        return printable(parts.path.rpartition("@")[2], "?")
+    if any("/" in login for login in logins_in(url)):  # the asterisks may stand for the host too
+        return printable(shown, "?")
     port = f":{number}" if number is not None else ""
     return printable(urlunsplit((parts.scheme, (f"[{host}]" if ":" in host else host) + port, parts.path, "", "")), "?")
 

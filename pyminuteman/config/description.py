@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
+from pyminuteman._util.urls import hide_secrets, logins_in
 from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
+from pyminuteman.sources.kinds import kind_of
 from pyminuteman.vips.allocation import AddressRange
 from pyminuteman.vips.check_document import plain_check
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.policy import Networks
-
-_USER: Final = re.compile(r"(?<=//)[^/?#@\s]*@")
-_QUERY: Final = re.compile(r"(?<=\?)[^#]+")
 
 
 def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
@@ -23,7 +21,7 @@ def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
 
     Users, passwords and queries in URLs become asterisks, unless ``secrets`` is true.
     """
-    hidden = str if secrets else _without_secrets
+    hidden = str if secrets else hide_secrets
     plain = {name: _section(name, getattr(config, name)) for name in KEYS if name != "source" and "." not in name}
     plain["node"]["tags"] = dict(config.node.tags)
     plain["host"]["ports"] = dict(config.host.ports)
@@ -32,13 +30,13 @@ def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
     plain["policy"]["rule"] = [_section("policy.rule", rule) for rule in config.policy.rules]
     for rule in plain["policy"]["rule"]:
         rule["ports"] = [f"{low}-{high}" if low != high else str(low) for low, high in rule["ports"]]
-    sources: list[dict[str, Any]] = [_source(source) | {"place": hidden(source.place)} for source in config.sources]
+    sources = [_source(source) | ({} if secrets else {"place": _shown_place(source)}) for source in config.sources]
     for health in (plain["health"], *(source["health"] for source in sources if "health" in source)):
         check = health["check"]
         if isinstance(check, HealthCheck):
             health["check"] = plain_check(check, secrets=secrets)
         elif check.lower().startswith("http"):
-            health["check"] = check if secrets else _QUERY.sub("***", check)
+            health["check"] = hidden(check)
     return {**plain, "source": sources}
 
 
@@ -51,9 +49,16 @@ def _section(kind: str, table: object) -> dict[str, Any]:
     return {key: _plain(getattr(table, key)) for key in KEYS[kind]}
 
 
-def _without_secrets(place: str) -> str:
-    shown = _USER.sub("***@", place)
-    return _QUERY.sub("***", shown, count=1) if shown.startswith(("http:", "https:")) else shown
+def _shown_place(source: SourceConfig) -> str:
+    """A valid source's options only name files with secrets, so they are shown."""
+    kind = kind_of(source.kind)
+    if kind.is_path:
+        return source.place
+    name, colon, rest = source.place.partition(":")
+    url, mark, options = rest.partition("#" if kind.is_url else "?")
+    if logins_in(rest) != logins_in(url):  # they may be the rest of a password
+        return name + colon + hide_secrets(rest)
+    return name + colon + hide_secrets(url) + mark + options
 
 
 def _plain(value: Any) -> Any:

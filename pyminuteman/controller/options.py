@@ -46,7 +46,7 @@ class SourceConfig:
     name: str = field(metadata={"reader": _NAME})
     """A unique name for the source, which appears in policy rules, the status and ``PUT /v1/sources/NAME``: 1 to 64 letters,
     digits, ``.``, ``_`` and ``-``."""
-    place: str = field(metadata={"reader": text(r".{1,8192}", "KIND:PLACE, such as file:/etc/minuteman/vips.d")})
+    place: str = field(repr=False, metadata={"reader": text(r".{1,8192}", "KIND:PLACE, such as file:/etc/minuteman/vips.d")})
     """The kind and location of the source, as ``KIND:PLACE?OPTIONS``. Use ``push:`` for documents that you send to ``PUT
     /v1/sources/NAME``."""
     publish: Publish = setting("all", word("all", "own", "none"))

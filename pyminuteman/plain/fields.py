@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 
+from pyminuteman._util.urls import quotable
 from pyminuteman.plain import typed
 
 Place = tuple[str | int, ...]
@@ -154,11 +155,13 @@ _SHOWN: Final = 60  # what fits a line of an error
 
 
 def short(value: object) -> str:
-    """Return ``repr(value)``, truncated to fit an error message."""
+    """Return ``repr(value)``, without secrets, and truncated to fit an error message."""
     if isinstance(value, dict) and value:
         return "{...}"  # a table in the wrong place may hold a check, with its secrets
+    if isinstance(value, list) and any(isinstance(item, dict) for item in value):
+        return "[{...}]"
     try:
-        text = repr(value[:_SHOWN]) if isinstance(value, str) else repr(value)
+        text = repr(quotable(value)[:_SHOWN]) if isinstance(value, str) else quotable(repr(value))
     except (ValueError, RecursionError):  # Python prints no number of thousands of digits, and no list that deep
         return "(too long to show)"
     return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
+from pyminuteman._util.urls import hide_secrets, logins_in
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.extras import MissingExtra, needs_extra
 from pyminuteman.plain import typed
@@ -37,12 +38,13 @@ _CUT_PASSWORD: Final = re.compile(r"://[^/?#@,:\[]*:(?!\d*(?:[/?#,]|$))[^/?#@]*[
 
 Its rest would be taken for a path or option.
 """
+_HOST_AND_PORT: Final = re.compile(r"[\w.:\[\]-]+:\d+(?:[/?#,]|$)")
+_HOW_TO_ESCAPE: Final = "in a password, write / as %2F, ? as %3F and # as %23, and a comma as %2C"
 
 
 def masked(text: str) -> str:
     """Mask what may be user info or a query, in a text that was meant as a URL but may not parse as one."""
-    text = re.sub(r"(?s)^([\w:+.-]*//)?.*@", r"\1***@", text)
-    return re.sub(r"(?s)\?.+", "?***", text)
+    return hide_secrets(text)
 
 
 @dataclass(slots=True)
@@ -157,17 +159,39 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
     text = f"{kind}:{rest}" if colon else text
     if not colon or not load_kind(kind):
         raise ConfigurationError(None, "source", _unknown(text, kind))
-    if _CUT_PASSWORD.search(text):
-        raise ConfigurationError(None, f"source {kind}: place", "in a password, write / as %2F, ? as %3F and # as %23")
+    # Other errors quote parts of the text, and cannot know that a part has been cut out of a password.
+    logins = [] if kind_of(kind).is_path else logins_in(rest)
+    cut_logins = [login for login in logins if re.search("[/?#,]", login)]
+    if _CUT_PASSWORD.search(text) or any(_ends_too_early(login, rest) for login in cut_logins):
+        raise ConfigurationError(None, f"source {kind}: place", _HOW_TO_ESCAPE)
+    try:
+        return _parse(kind, text, rest)
+    except ConfigurationError as error:
+        if cut_logins:
+            raise ConfigurationError(None, f"source {kind}: place", f"it or an option is invalid; {_HOW_TO_ESCAPE}") from None
+        has_query = kind_of(kind).is_url and "?" in rest
+        if has_query and error.key.startswith(f"source {kind}: option"):
+            raise ConfigurationError(None, f"source {kind}: an option after #", error.reason) from None
+        raise
+
+
+def _ends_too_early(login: str, place: str) -> bool:
+    """Whether a URL's authority ends within this login, although a host and a port follow it."""
+    if not re.search("[/?#]", login):
+        return False
+    return _HOST_AND_PORT.match(place.partition(f"{login}@")[2]) is not None
+
+
+def _parse(kind: str, text: str, rest: str) -> Source:
     is_url = kind_of(kind).is_url
     place, _, options = text.partition("#") if is_url else rest.partition("?")
     spec = SourceSpec(kind, place, _options(kind, options))
     if not (rest and place) and not kind_of(kind).has_default_place:
         raise spec.fail("place", f"there is nothing after {kind}:")
     if not is_url and "=" in place.partition("#")[2]:
-        raise spec.fail("place", f"options go after ?, not after # as in {short(masked(place))}")
+        raise spec.fail("place", f"options go after ?, not after # as in {short(hide_secrets(place))}")
     if not place.isprintable():
-        raise spec.fail("place", f"{short(masked(place))} is not printable text")
+        raise spec.fail("place", f"{short(hide_secrets(place))} is not printable text")
     source = _create(spec)
     spec.check_all_taken()
     return source
@@ -177,8 +201,9 @@ def _unknown(text: str, kind: str) -> str:
     names = kind_names()
     known = f"a source is KIND:PLACE, and the kinds are {', '.join(names)}"
     if text.startswith(("/", ".", "~")) or not text.partition(":")[1]:
-        return f"{short(masked(text))} has no kind; {known}. For files: {short('file:' + masked(text))}"
+        return f"{short(hide_secrets(text))} has no kind; {known}. For files: {short('file:' + hide_secrets(text))}"
     close = closest(kind, names)
+    kind = hide_secrets(kind)
     return f"kind {short(kind)} is not known{f' (did you mean {close!r}?)' if close else ''}; {known}"
 
 

@@ -26,11 +26,12 @@ import trio
 from pyminuteman._system.client_identity import Peer
 from pyminuteman._system.http_server import ASGIApplication, HttpConnection, HttpServer, Message, Receive, Send, ServerLimits
 from pyminuteman._util.encodings import encoding_of
+from pyminuteman._util.urls import hide_secrets
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, SourceStatus, feeding
 from pyminuteman.sources.document import DOCUMENT_MAX_BYTES, read_json
-from pyminuteman.sources.options import SourceSpec, masked
+from pyminuteman.sources.options import SourceSpec
 from pyminuteman.sources.push_place import is_for_loopback, listening, parse_place
 
 MAX_REPORTED_PROBLEMS: Final = 100
@@ -90,7 +91,7 @@ class PushServer:
         backoff: Backoff | None = None,
     ) -> None:
         if not place.startswith("unix:"):
-            place = masked(place)  # a valid address is not changed, and errors quote an invalid one
+            place = hide_secrets(place)  # a valid address is not changed, and errors quote an invalid one
         self.name = f"push:{place}"
         self.limits = limits or PushLimits()
         self.status = SourceStatus(counters=dict.fromkeys(_COUNTERS, 0))

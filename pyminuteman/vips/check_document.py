@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from itertools import groupby
 from typing import Any, Final
 
+from pyminuteman._util.urls import HIDDEN, hide_secrets
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import Invalid, Place, as_table, get, short
 from pyminuteman.vips.health_check import SECRET_FIELDS, HealthCheck, InvalidHealthCheck, without_secrets
@@ -20,7 +21,6 @@ CHECK_KEYS: Final = frozenset({"kind", "statuses", "send_hex", "expect", "expect
 _STATUSES: Final = re.compile(r"([1-5])xx|([1-5]\d\d)(?: *- *([1-5]\d\d))?", re.ASCII | re.IGNORECASE)
 _STATUSES_MAX: Final = 500
 """As many as there are."""
-_HIDDEN: Final = "***"
 
 
 def read_check(value: object, place: Place) -> HealthCheck:
@@ -71,7 +71,7 @@ def _of_text(text: str, place: Place) -> dict[str, Any]:
     if kind == "dns":
         return {"kind": kind, "name": rest.strip()}
     if kind == "exec":
-        if re.search(r"\s-", rest):  # it would be taken for part of the path, which messages show
+        if re.search(r"\s(?:-|\S*[:=])", rest):  # it would be taken for part of the path, which messages show
             raise Invalid(place, 'exec: takes no arguments; write { kind = "exec", command = ["/PROGRAM", "ARGUMENT"] }')
         return {"kind": kind, "command": (rest, "{address}", "{port}")}
     if colon or kind not in {"", "syn", "tcp", "udp"}:
@@ -107,10 +107,9 @@ def _payload(row: Mapping[str, Any], key: str, place: Place) -> object:
         return row.get(key)
     if row.get(key) is not None:
         raise Invalid((*place, in_hex), f"{in_hex} cannot be combined with {key}")
-    digits = get(row, in_hex, place, str)
     try:
-        return bytes.fromhex(digits)
-    except ValueError:
+        return bytes.fromhex(row[in_hex])
+    except (TypeError, ValueError):
         raise Invalid((*place, in_hex), f'{in_hex} is not pairs of hexadecimal digits, such as "1b 00 ff"') from None
 
 
@@ -146,7 +145,7 @@ def plain_check(check: HealthCheck, *, secrets: bool = True) -> str | dict[str, 
     plain: dict[str, Any] = {"kind": check.kind}
     for key, value in check.given():
         if not secrets and key == "command":
-            plain[key] = [value[0], *(_HIDDEN for _ in value[1:])]
+            plain[key] = [value[0], *(HIDDEN for _ in value[1:])]
         elif not secrets and key in SECRET_FIELDS:
             plain[key] = _masked(value)
         elif isinstance(value, bytes):
@@ -162,8 +161,8 @@ def plain_check(check: HealthCheck, *, secrets: bool = True) -> str | dict[str, 
 
 def _masked(value: bytes | str | tuple[tuple[str, str], ...]) -> object:
     if isinstance(value, tuple):
-        return {name: _HIDDEN for name, _ in value}
-    return _HIDDEN if isinstance(value, bytes) else re.sub(r"\?.*", f"?{_HIDDEN}", value)
+        return {name: HIDDEN for name, _ in value}
+    return HIDDEN if isinstance(value, bytes) else hide_secrets(value)
 
 
 def _ranges(statuses: frozenset[int]) -> list[int | str]:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final
 
+from pyminuteman._util.urls import quotable
 from pyminuteman.addresses import PORT_MAX
 from pyminuteman.errors import MinutemanError
 from pyminuteman.plain.fields import short
@@ -167,7 +168,7 @@ class HealthCheck:
 
 def without_secrets(text: str) -> str:
     """The text of a check for a message. It ends where a query, a table or an option begins, since those may hold a secret."""
-    return re.sub(r"(?s)(?:(?<=[{?])|(?<=\s-)).+", "...", text)
+    return re.sub(r"(?s)(?:(?<=[{?])|(?<=\s-)).+", "...", quotable(text))
 
 
 def _require(is_right: object) -> None:

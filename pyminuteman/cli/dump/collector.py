@@ -10,11 +10,13 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from pyminuteman._util.urls import hide_secrets
 from pyminuteman.errors import MinutemanError
 
 MAX_PART_BYTES: Final = 16 << 20
 """Size limit of one part; the manifest notes truncation."""
-_USERINFO: Final = re.compile(r"://[^/\s@\"']+@")
+_URL_WITH_LOGIN: Final = re.compile(r'(?<!tcp)(?<!udp)(?<!sctp):(//[^\s"]*@[^\s"\\?#]*)')
+"""A VIP's name has an @ too."""
 _ABSENT_ERRNOS: Final = frozenset({errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP})
 
 
@@ -61,7 +63,7 @@ class PartResult:
 
 def scrubbed(text: str) -> str:
     """Mask credentials in URLs. The daemon reveals no secrets, but other programs' rules might."""
-    return _USERINFO.sub("://***@", text)
+    return _URL_WITH_LOGIN.sub(lambda match: f":{hide_secrets(match[1])}", text)
 
 
 def limited(lines: Iterable[str], max_lines: int) -> Iterator[str]:

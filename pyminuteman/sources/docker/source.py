@@ -29,6 +29,7 @@ from urllib.parse import quote, urlsplit
 import trio
 
 from pyminuteman._system.local_addresses import is_loopback, outward_addresses
+from pyminuteman._util.urls import hide_secrets
 from pyminuteman.addresses import WILDCARDS
 from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
@@ -63,7 +64,7 @@ from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.sources.docker.pid_file import PidFile
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
 from pyminuteman.sources.lenient_json import address, table
-from pyminuteman.sources.options import SourceSpec, masked
+from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.model import BackendKey
 
 SOCKET: Final = "/var/run/docker.sock"
@@ -184,7 +185,7 @@ def from_spec(spec: SourceSpec) -> Source:
     if path.startswith("/"):  # or ///, as in URLs
         url, http = "http://docker", replace(http, unix_socket=Path("/" + path.lstrip("/")))
     elif not place.startswith(("http://", "https://")):
-        raise spec.fail("place", f"{masked(place)!r:.60} is neither unix:/PATH nor https://HOST:PORT")
+        raise spec.fail("place", f"{hide_secrets(place)!r:.60} is neither unix:/PATH nor https://HOST:PORT")
     here = spec.choice("clients", ("everywhere", "here")) == "here"
     return DockerSource(DockerOptions(url=url, http=http, hosts=tuple(hosts), only_here=here))
 

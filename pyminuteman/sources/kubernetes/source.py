@@ -18,6 +18,7 @@ from typing import Any, Final, NoReturn
 
 import trio
 
+from pyminuteman._util.urls import hide_secrets
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.ipvs.service import ServiceFlags
 from pyminuteman.plain import typed
@@ -29,7 +30,7 @@ from pyminuteman.sources.kubernetes.access import Access, KubeconfigAccess, Serv
 from pyminuteman.sources.kubernetes.objects import HEADLESS, OTHER_PROXY, Service, Slice, Updates, read_service, read_slice
 from pyminuteman.sources.kubernetes.service_vips import ServiceVIPs
 from pyminuteman.sources.kubernetes.watching import Kind, Watcher
-from pyminuteman.sources.options import SourceSpec, masked
+from pyminuteman.sources.options import SourceSpec
 from pyminuteman.sources.tags import setting
 from pyminuteman.vips.model import InvalidVIPError
 
@@ -166,7 +167,7 @@ def from_spec(spec: SourceSpec) -> Source:
     if spec.place.startswith(("http://", "https://")):
         access = ServerAccess(spec.place, spec.http())
     elif "://" in spec.place:
-        raise spec.fail("place", f"{masked(spec.place)!r:.60} is neither /PATH nor https://HOST:PORT")
+        raise spec.fail("place", f"{hide_secrets(spec.place)!r:.60} is neither /PATH nor https://HOST:PORT")
     else:
         timeout = spec.seconds("timeout", HttpOptions().timeout_seconds, 0.1, 600)
         context = spec.text("context")

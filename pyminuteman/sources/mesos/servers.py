@@ -13,11 +13,11 @@ from urllib.parse import urlsplit
 
 import trio
 
+from pyminuteman._util.urls import hide_secrets
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse, without_secrets
 from pyminuteman.sources.base import SourceError, parse_json
-from pyminuteman.sources.options import masked
 
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _SHOWN: Final = 100
@@ -102,7 +102,7 @@ class Servers:
         except ValueError:
             here = str(self)
             self.try_next()
-            raise SourceError(f"{here} redirects to {masked(location)[:_SHOWN]!r}, which is not a URL") from None
+            raise SourceError(f"{here} redirects to {hide_secrets(location)[:_SHOWN]!r}, which is not a URL") from None
         if place not in self._places:
             here, there = str(self), format_endpoint(*place)
             self.try_next()

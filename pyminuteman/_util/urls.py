@@ -1,0 +1,66 @@
+"""Hides the secrets of a URL: its login and its query. Pure.
+
+A login ends at the last ``@`` before the first ``/``, ``?`` or ``#`` (RFC 3986, section 3.2). But people paste passwords that
+have these characters. So all that precedes the very last ``@`` is hidden, unless a host plainly comes before it.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+HIDDEN: Final = "***"
+_SCHEME: Final = re.compile(r"(?i)\s*(?:[\w.+-]+:\s*(?=https?:|tcp:))?(?:[\w.+-]+:)?//")
+_PATH: Final = re.compile(r"(?i)(?:https?:|unix:)?/(?!/)[^:?]*(?:\?|$)|(?:unix:)?///")
+_AUTHORITY: Final = re.compile(r"[^/?#]*")
+_PLAIN_HOST: Final = re.compile(r"(?:.*@)?(?:\d+(?:\.\d+){3}|\[[0-9a-fA-F]*:[0-9a-fA-F:.]+\])(?::\d+)?|[a-z0-9.-]+\.[a-z]+")
+"""An address, or a domain with neither a port nor a login. In ``ann.lee:12/x@host``, the port may be a password's beginning."""
+_NOT_A_PORT: Final = re.compile(r"(?s)^([^/?#:\[]*:)(?!\d*(?:[/?#,]|$)).+")
+_NEXT_URL: Final = re.compile(r",(?=https?://)")
+
+
+def hide_secrets(text: str) -> str:
+    """Replace login and query by asterisks. The text may be a mistyped URL, or several with commas between them."""
+    shown = ",".join(map(_hide_login, _NEXT_URL.split(text)))
+    start, mark, query = shown.partition("?")
+    return start + mark + (HIDDEN if query else "")
+
+
+def quotable(text: str) -> str:
+    """Any text for a message. It is unchanged unless it may be a URL with secrets, which ``tcp://web@docker:80`` is not."""
+    has_password = ":" in text.rpartition("@")[0].replace("://", "")
+    if has_password or re.search(r"(?i)https?:", text):
+        return hide_secrets(text)
+    return text
+
+
+def logins_in(text: str) -> list[str]:
+    """What :func:`hide_secrets` takes for logins."""
+    return [login for _, login, _ in map(_split, _NEXT_URL.split(text)) if login]
+
+
+def _hide_login(url: str) -> str:
+    scheme, login, rest = _split(url)
+    if "?" in login:  # the @ may just as well be in the query
+        return f"{scheme}{HIDDEN}?{HIDDEN}"
+    if login:
+        return f"{scheme}{HIDDEN}@{rest}"
+    if scheme:  # a list of URLs may have been cut at a password's comma
+        return scheme + _NOT_A_PORT.sub(rf"\1{HIDDEN}", rest)
+    return url
+
+
+def _split(url: str) -> tuple[str, str, str]:
+    """The scheme, the login, and the rest."""
+    if _PATH.match(url):
+        return "", "", url
+    scheme = _beginning(_SCHEME, url)
+    rest = url.removeprefix(scheme)
+    authority = _beginning(_AUTHORITY, rest)
+    login, mark, _ = (authority if _PLAIN_HOST.fullmatch(authority) else rest).rpartition("@")
+    return scheme, login, rest.removeprefix(login + mark)
+
+
+def _beginning(pattern: re.Pattern[str], text: str) -> str:
+    match = pattern.match(text)
+    return match[0] if match else ""

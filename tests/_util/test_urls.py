@@ -1,0 +1,42 @@
+"""What stays visible of a URL."""
+
+import pytest
+
+from pyminuteman._util.urls import hide_secrets, quotable
+from pyminuteman.config.description import describe
+from pyminuteman.config.document import read_config
+
+
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("http://ann@example.org:p@ss@10.0.0.1/new@1.json?key=x", "http://***@10.0.0.1/new@1.json?***"),
+        ("https://cdn.example.org/vips@2/a.json", "https://cdn.example.org/vips@2/a.json"),
+        ("http://ann.lee:12/x@host/vips", "http://***@host/vips"),
+        ("http://host/vips?user=ann@home&key=x", "http://***?***"),
+        ("http://a:b@one:80,http://a:b@two:80", "http://***@one:80,http://***@two:80"),
+        ("http://ann:cut", "http://ann:***"),
+        ("ann:pass@host", "***@host"),
+        ("unix:/run/user@1/docker.sock", "unix:/run/user@1/docker.sock"),
+    ],
+)
+def test_more_is_hidden_where_the_end_of_a_login_is_uncertain(url, shown):
+    assert hide_secrets(url) == shown
+
+
+def test_a_vips_name_is_no_login():
+    assert quotable("tcp://web@docker:80") == "tcp://web@docker:80"
+    assert quotable("redis://ann:pass@host") == "redis://***@host"
+
+
+@pytest.mark.parametrize(
+    ("place", "shown"),
+    [
+        ("consul:ann:pass@host:8500?datacenter=east", "consul:***@host:8500?datacenter=east"),
+        ("consul:http://host:8500?token-file=/run/a@b/token", "consul:http://***?***"),
+        ("file:/etc/a:b@c", "file:/etc/a:b@c"),
+    ],
+)
+def test_a_source_shows_its_kind_and_its_options(place, shown):
+    config = read_config({"node": {"bind": "127.0.0.1"}, "source": [{"name": "web", "place": place}]})
+    assert describe(config)["source"][0]["place"] == shown
