@@ -10,9 +10,10 @@ import trio
 
 from pyminuteman.api.problems.vips import explain_refusal
 from pyminuteman.api.problems.wording import LISTED_MAX
-from pyminuteman.config.checks import Remark
+from pyminuteman.config.checks import UNREAD, Remark
 from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.claims.own import claims_of
+from pyminuteman.controller.claims.own import claim_entries, claims_of
+from pyminuteman.controller.claims.room import reserve_of
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.node import composition as make
 from pyminuteman.sources.backend_rows import other_family
@@ -22,7 +23,9 @@ from pyminuteman.sources.this_host import introduce
 from pyminuteman.vips.check_files import closed_to_service
 from pyminuteman.vips.model import VIP
 
-_READ_SECONDS: Final = 10.0
+_READ_SECONDS: Final = 120.0
+"""The largest files take a minute on a busy host."""
+_LOOKUP_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.3
 """A little more than a state waits for its host names."""
 
@@ -31,17 +34,19 @@ def rehearse(config: Configuration, kinds: Collection[str]) -> tuple[list[Remark
     """The mistakes in a node's sources of these kinds, and warnings about them. It blocks."""
     mistakes: list[Remark] = []
     warnings: list[Remark] = []
+    entries = 0
     for index, source in enumerate(config.sources):
         if source.kind not in kinds:
             continue
         key, reader = f"source[{index}]", make.reader_of(source)
         state = _read(config, reader)
-        if state is None:  # the files may be installed later, or be on the host that the configuration is meant for
-            warnings.append(Remark(key, _unread(reader)))
+        if state is None:
+            (warnings if _is_missing(reader) else mistakes).append(Remark(key, _unread(reader)))
             continue
+        entries += _count_entries(config, source, state)
         mistakes += _remarks(key, _mistakes(config, source, state))
         warnings += _remarks(key, _warnings(state, paths_read(reader) if isinstance(reader, FileSource) else ()), "warnings")
-    return mistakes, warnings
+    return mistakes, [*warnings, *_beyond_cap(config, entries)]
 
 
 def rehearse_draft(config: Configuration, draft: Path) -> tuple[list[Remark], list[Remark]]:
@@ -57,7 +62,8 @@ def rehearse_draft(config: Configuration, draft: Path) -> tuple[list[Remark], li
     if state is None:
         return [Remark("draft", _unread(reader))], []
     source = next((source for source in sources if _reads(source, reader.path.parent)), sources[0])
-    return _remarks("draft", _mistakes(config, source, state)), _remarks("draft", _warnings(state, ()), "warnings")
+    warnings = _remarks("draft", _warnings(state, ()), "warnings") + _beyond_cap(config, _count_entries(config, source, state))
+    return _remarks("draft", _mistakes(config, source, state)), warnings
 
 
 def _reads(source: SourceConfig, directory: Path) -> bool:
@@ -71,8 +77,40 @@ def _read(config: Configuration, reader: Source) -> SourceState | None:
     return trio.run(_first_state, reader)
 
 
+def _is_missing(reader: Source) -> bool:
+    """The files may be installed later, or be on the host that the configuration is meant for."""
+    if not isinstance(reader, FileSource):
+        return True  # nothing tells why another kind has no state
+    try:
+        return not reader.path.exists()
+    except OSError:  # this user may not look
+        return False
+
+
+def _count_entries(config: Configuration, source: SourceConfig, state: SourceState) -> int:
+    if source.publish == "none":
+        return 0
+    own = {(config.node.advertise or config.node.bind).address, *config.node.addresses}
+    claims = claims_of(
+        source.name, state.vips, node="", own_addresses=own, publish=source.publish, vouch=False, standing=lambda _: ()
+    )
+    return len(claim_entries(claims).entries)
+
+
+def _beyond_cap(config: Configuration, entries: int) -> list[Remark]:
+    limits = config.store.limits
+    cap, name = min((limits.own_keys_max, "own_keys_max"), (limits.entries_max, "entries_max"))
+    if entries < cap - reserve_of(cap):
+        return []
+    text = (
+        f"the VIP files need {entries:,} entries of the store, and this cap of {cap:,} has no room for that. "
+        "Some VIPs or backends would be left out, so raise it on all nodes"
+    )
+    return [Remark(f"store.limits.{name}", text)]
+
+
 def _unread(reader: Source) -> str:
-    return f"it cannot be read: {reader.status.reason or 'no answer in time'}"
+    return f"{UNREAD}: {reader.status.reason or 'no answer in time'}"
 
 
 def _mistakes(config: Configuration, source: SourceConfig, state: SourceState) -> list[str]:
@@ -106,12 +144,13 @@ def _remarks(key: str, texts: list[str], rest: str = "VIPs or backends would be 
 
 async def _first_state(source: Source) -> SourceState | None:
     state = None
-    with trio.move_on_after(_READ_SECONDS):
+    with trio.move_on_after(_READ_SECONDS) as scope:
         async with source.states() as states:
             while state is None or awaits_lookups(state):
                 has_failed = bool(source.status.failures)  # a source that fails in part has a state too
                 with trio.move_on_after(_POLL_SECONDS):
                     state = await anext(states)
+                    scope.deadline = min(scope.deadline, trio.current_time() + _LOOKUP_SECONDS)
                 if has_failed and state is None:
                     break
     return state

@@ -124,3 +124,18 @@ def test_a_draft_is_judged_instead_of_the_files(tmp_path, draft, code, words):
         path.write_text(draft)
     done = check(tmp_path, "broken", code=code, words=["--draft", path])
     assert words in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(("files_max", "code", "words"), [(1, 78, "could not be read"), (2, 0, "need 4 entries")])
+def test_unread_files_are_not_valid_and_a_cap_gives_a_warning(tmp_path, monkeypatch, files_max, code, words):
+    monkeypatch.setattr("pyminuteman.sources.file.FILES_MAX", files_max)
+    for number in (1, 2):
+        (tmp_path / f"{number}.toml").write_text(VIP.format(f"11.0.0.{number}", "10.0.0.5"))
+    config = tmp_path / ".config.toml"
+    config.write_text(
+        f'node.bind = "127.0.0.1"\nstore.limits.own_keys_max = 3\n[[source]]\nname = "files"\nplace = "file:{tmp_path}"'
+    )
+    done = CliRunner().invoke(root, ["check-config", "--config", str(config)])
+    assert done.exit_code == code
+    assert words in done.output
+    assert (": valid" in done.stdout) == (code == 0)

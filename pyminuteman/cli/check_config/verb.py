@@ -14,6 +14,7 @@ from pyminuteman.cli.check_config.foresight import file_remarks, host_remarks
 from pyminuteman.cli.config_options import config_file, load, settings
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, err, out
+from pyminuteman.config.checks import UNREAD
 from pyminuteman.config.description import describe
 from pyminuteman.config.load import all_remarks
 
@@ -30,8 +31,9 @@ from pyminuteman.config.load import all_remarks
 def check_config_command(path: Path, overrides: dict[str, str], form: str, draft: Path | None = None) -> int:
     """Check the daemon's configuration.
 
-    It also checks the VIP files, and exits with 78 if one has a mistake, such as an address that the policy refuses. The daemon
-    starts despite such a mistake. The command warns about anything else that would not work on this host now.
+    It also checks the VIP files, and exits with 78 if one cannot be read or has a mistake, such as an address that the policy
+    refuses. The daemon starts despite that. The command warns about anything else that would not work on this host now, such as
+    a missing directory, or more VIPs than the store has room for.
     It contacts no server. Files that contain secrets must not be readable by other users.
 
     With -o json, it prints the whole configuration, including defaults and without secrets.
@@ -50,6 +52,8 @@ def check_config_command(path: Path, overrides: dict[str, str], form: str, draft
     verdict = f"valid, with {counted(len(remarks), 'warning')}" if remarks else "all is well"
     if mistakes:
         verdict = "valid, but its VIP files have mistakes" if draft is None else "valid, but the draft has mistakes"
+    if any(text.startswith(UNREAD) for _, text in mistakes):
+        verdict = "its VIP files could not be read" if draft is None else "the draft could not be read"
     out(
         f"{clean(str(path))}: {verdict} (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; "
         f"sources: {sources})"
