@@ -30,7 +30,9 @@ def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
     plain["policy"]["rule"] = [_section("policy.rule", rule) for rule in config.policy.rules]
     for rule in plain["policy"]["rule"]:
         rule["ports"] = [f"{low}-{high}" if low != high else str(low) for low, high in rule["ports"]]
-    sources = [_source(source) | ({} if secrets else {"place": _shown_place(source)}) for source in config.sources]
+    sources: list[dict[str, Any]] = [
+        _source(source) | ({} if secrets else {"place": _shown_place(source)}) for source in config.sources
+    ]
     for health in (plain["health"], *(source["health"] for source in sources if "health" in source)):
         check = health["check"]
         if isinstance(check, HealthCheck):
