@@ -22,7 +22,10 @@ from tests.soak.report import summary_lines  # noqa: E402
 _CHANNEL: Final = "PMM_SOAK_CHANNEL"
 _FOUND, _UNAVAILABLE, _INTERRUPTED = 1, 69, 130  # 69: EX_UNAVAILABLE of sysexits.h
 _MEMORY: Final = "3G"
-_LEAST_NODES: Final = 5
+_NODES: Final = {"cluster": 10, "hosts": 2}
+_LEAST_NODES: Final = {"cluster": 5, "hosts": 1}  # the cluster's schedule takes a minority away
+_MOST_SECONDS_PER_STEP: Final = 5
+_PRELOAD: Final = ROOT / ".cache/guest_preload.so"
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -34,7 +37,11 @@ def main(arguments: list[str] | None = None) -> int:
         prog="soak", description="An hour of churn on a cluster of real daemons, with checkers on."
     )
     parser.add_argument("--minutes", type=float, default=60.0, help="of churn (default %(default)s)")
-    parser.add_argument("--nodes", type=int, default=10, help="%(default)s by default; 5 or more")
+    parser.add_argument("--steps", type=int, default=0, help="run at least so many steps, instead of --minutes")
+    parser.add_argument(
+        "--schedule", choices=list(_NODES), default="cluster", help="failures of nodes (the default), or changes of hosts"
+    )
+    parser.add_argument("--nodes", type=int, help="by default 10 for cluster, and 2 for hosts")
     parser.add_argument("--seed", type=int, help="of the schedule; any, and printed, unless said")
     parser.add_argument(
         "--patience", type=float, default=1.0, help="all deadlines are so many times longer, on a machine that is busy"
@@ -42,8 +49,12 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the summary there as JSON")
     parser.add_argument("--here", action="store_true", help="on this kernel, as root, which must have IPVS")
     options = parser.parse_args(arguments)
-    if options.nodes < _LEAST_NODES:
-        parser.error(f"a minority of fewer than {_LEAST_NODES} nodes is none")
+    if options.nodes is None:
+        options.nodes = _NODES[options.schedule]
+    if options.nodes < _LEAST_NODES[options.schedule]:
+        parser.error(f"this schedule needs --nodes {_LEAST_NODES[options.schedule]} or more")
+    if options.steps < 0:
+        parser.error("--steps cannot be negative")
     if options.seed is None:
         options.seed = random.SystemRandom().randrange(1_000_000)
     if options.here:
@@ -55,9 +66,13 @@ def _outside(options: argparse.Namespace) -> int:
     inside = _Inside(options.json)
     command = [sys.executable, "-m", "tests.soak", "--here", "--seed", str(options.seed)]
     command += ["--minutes", str(options.minutes), "--nodes", str(options.nodes), "--patience", str(options.patience)]
+    command += ["--schedule", options.schedule, "--steps", str(options.steps)]
     environment = forwarded_environment(PYTHONDONTWRITEBYTECODE="1", PYTHONUNBUFFERED="1", **{_CHANNEL: CHANNEL})
-    limit = 900 * options.patience + 90 * options.minutes
-    guest = Guest(command, mem=_MEMORY, rw=[], cwd=str(ROOT), env=environment, timeout=limit)
+    if options.schedule == "hosts" and _PRELOAD.exists():  # most of its time goes into starting programs
+        environment["LD_PRELOAD"] = str(_PRELOAD)
+    limit = 900 * options.patience + (_MOST_SECONDS_PER_STEP * options.steps or 90 * options.minutes)
+    cached = ["/usr", sys.prefix, str(ROOT / "pyminuteman")]
+    guest = Guest(command, mem=_MEMORY, rw=[], cached=cached, cwd=str(ROOT), env=environment, timeout=limit)
 
     def stop(*_: object) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)  # the second time at once
@@ -66,7 +81,8 @@ def _outside(options: argparse.Namespace) -> int:
 
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, stop)
-    _say(f"soak: {options.minutes:g} minutes on {options.nodes} daemons, seed {options.seed}; booting a guest kernel")
+    length = f"{options.steps} steps" if options.steps else f"{options.minutes:g} minutes"
+    _say(f"soak: {length} on {options.nodes} daemons, seed {options.seed}; booting a guest kernel")
     try:
         code = guest.run(inside.feed)
     except GuestUnavailableError as error:
@@ -103,7 +119,9 @@ class _Inside:
 
 
 def _inside(options: argparse.Namespace) -> int:
-    from tests.soak.soak import Options, Soak  # noqa: PLC0415 - the outside does without
+    from tests.soak.cluster_soak import ClusterSoak  # noqa: PLC0415 - the outside does without
+    from tests.soak.hosts.soak import HostSoak  # noqa: PLC0415
+    from tests.soak.soak import Options  # noqa: PLC0415
 
     stop, interrupted = threading.Event(), threading.Event()
 
@@ -115,7 +133,8 @@ def _inside(options: argparse.Namespace) -> int:
         signal.signal(number, end)
     if channel := os.environ.get(_CHANNEL):
         threading.Thread(target=_listen, args=(channel, end), daemon=True).start()
-    soak = Soak(Options(options.minutes, options.nodes, options.seed, options.patience), _say, stop)
+    wanted = Options(options.minutes, options.nodes, options.seed, options.patience, options.schedule, options.steps)
+    soak = {"cluster": ClusterSoak, "hosts": HostSoak}[options.schedule](wanted, _say, stop)
     soak.run()
     summary: dict[str, Any] = soak.summary()
     _say("\n".join(summary_lines(summary)))

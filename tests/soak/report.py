@@ -14,7 +14,10 @@ def summary_lines(summary: dict[str, Any]) -> Iterator[str]:
     """Lines to print."""
     requests, convergence, api = summary["requests"], summary["convergence"], summary["api"]
     minutes = summary["churn_seconds"] / 60
-    yield f"soak: {minutes:.1f} minutes, {summary['nodes']} nodes, {summary['rounds']} rounds, seed {summary['seed']}"
+    yield (
+        f"soak: {summary['steps']} steps in {minutes:.1f} minutes, {summary['nodes']} nodes, {summary['rounds']} rounds, "
+        f"schedule {summary['schedule']}, seed {summary['seed']}"
+    )
     yield "disturbances: " + (", ".join(f"{count} {kind}" for kind, count in summary["disturbances"].items()) or "none")
     excused = requests["failed_while_a_node_was_being_found_out"]
     yield (
@@ -26,6 +29,8 @@ def summary_lines(summary: dict[str, Any]) -> Iterator[str]:
         f"disturbance ({convergence['allowed_seconds']:g} s are allowed); "
         f"{summary['rests']} times at rest, and nothing was written"
     )
+    if summary["comparisons"]:
+        yield f"twins: {summary['comparisons']} comparisons with a fresh host, {summary['uninstalls']} uninstalls"
     yield f"API: asked {api['asked']} times, the slowest answer took {api['worst_seconds']:.2f} s"
     yield "state files, the largest: " + ", ".join(f"{name} {size >> 10} KiB" for name, size in summary["state_files"].items())
     for title in ("failures_with_a_cause", "warnings"):
@@ -51,5 +56,6 @@ def summary_lines(summary: dict[str, Any]) -> Iterator[str]:
         yield f"  {finding['checker']}: {node}{finding['text']}"
     yield (
         "the same schedule again: "
-        f'make soak ARGS="--seed {summary["seed"]} --minutes {summary["minutes"]:g} --nodes {summary["nodes"]}"'
+        f'make soak ARGS="--schedule {summary["schedule"]} --seed {summary["seed"]} '
+        f'--steps {summary["steps"]} --nodes {summary["nodes"]}"'
     )

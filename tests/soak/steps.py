@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Any
 
 Document = Mapping[str, Mapping[int, int]]
 """What a node's source says: by VIP (``11.0.0.1:80``), the weight of each of the node's own ports behind it."""
@@ -42,6 +43,14 @@ class Kind(StrEnum):
     BREAK_CONFIG = "break config"  # SIGHUP with a bad one, which is put right afterwards
     FILL_DISK = "fill disk"
     FREE_DISK = "free disk"
+    STOP = "stop"  # SIGTERM
+    CRASH = "crash"  # kill -9
+    START = "start"  # after one of those two
+    CONFIGURE = "configure"  # with a reload, if the daemon runs
+    EDIT_VIP = "edit VIP"  # which adds it, if it is not there
+    REMOVE_VIP = "remove VIP"
+    RELOAD_FIREWALL = "reload firewall"
+    CLEAR_IPVS = "clear IPVS"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +65,8 @@ class Step:
         vip: Which VIP it is about, where it is about one.
         port: Which of the node's ports, where it is about a backend.
         weight: For WEIGHT.
+        changes: For CONFIGURE and EDIT_VIP, the new values by key. None removes a key.
+        pause_seconds: The least time from its end to the next step.
     """
 
     at: float
@@ -65,10 +76,13 @@ class Step:
     vip: str = ""
     port: int = 0
     weight: int = 0
+    changes: Mapping[str, Any] = field(default_factory=dict, hash=False)
+    pause_seconds: float = 0.0
 
     def __str__(self) -> str:
         who = ",".join(f"n{node}" for node in self.nodes)
         what = "" if not self.vip and not self.port else f" {self.vip}" + (f" :{self.port}" if self.port else "")
         if self.kind is Kind.SAY:
             what = f" {len(self.document)} VIPs"
+        what += "".join(f" {key}={value}" for key, value in self.changes.items())
         return f"{self.kind} {who}{what}" + (f" = {self.weight}" if self.kind is Kind.WEIGHT else "")

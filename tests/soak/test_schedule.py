@@ -5,6 +5,7 @@ from itertools import islice
 
 import pytest
 
+from tests.soak.hosts.schedule import HostPlanner
 from tests.soak.schedule import SCENARIOS, STEADY_VIP, Planner, first_document
 from tests.soak.steps import Kind, Step
 from tests.soak.world import World
@@ -54,6 +55,7 @@ def test_every_step_makes_sense_a_majority_is_always_there_and_in_the_end_all_is
 
 def test_no_kind_is_left_out_and_every_scenario_comes_before_one_comes_again() -> None:
     first = [step for steps in rounds(3, count=len(SCENARIOS) // 3 + 3) for step in steps]
+    first += next(HostPlanner(3, 2).rounds())
     assert {step.kind for step in first} == set(Kind)
 
 

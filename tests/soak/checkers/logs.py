@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from tests.soak.checkers import Finding
+from tests.soak.steps import Kind
 
 _LINE: Final = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} ([A-Z]+) ((\w+): )?(.*)")
 
@@ -34,6 +35,12 @@ _ALLOWED: Final = (
         re.compile("the claims of this node are not published"),
         "the store cannot be written to",
         lambda done: _FULL in done,
+    ),
+    _Allowed(
+        "host",
+        re.compile("another program removed or changed our packet filter rules"),
+        "the firewall was reloaded",
+        lambda done: Kind.RELOAD_FIREWALL in done,
     ),
 )
 _JUDGED_EVENTS: Final = frozenset({"sync_failed", "refused", "held_back", "host"})

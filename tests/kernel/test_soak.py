@@ -1,0 +1,29 @@
+"""One seed of the soak's schedule for hosts. See docs/internals/soak.md."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from pyminuteman.testing.pytest_kernel import require_guest
+
+pytestmark = pytest.mark.long
+
+ROOT = Path(__file__).parents[2]
+SEED, STEPS = 1, 100
+
+
+def test_after_repairs_and_changes_a_host_is_like_a_freshly_started_one(request: pytest.FixtureRequest, tmp_path: Path) -> None:
+    require_guest(request.config)
+    path = tmp_path / "summary.json"
+    command = [sys.executable, "-m", "tests.soak", "--schedule=hosts", f"--seed={SEED}", f"--steps={STEPS}", f"--json={path}"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    summary = json.loads(path.read_text())
+    assert summary["steps"] >= STEPS
+    assert summary["comparisons"] >= summary["nodes"]
+    assert summary["uninstalls"] == summary["nodes"]

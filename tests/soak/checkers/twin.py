@@ -1,0 +1,66 @@
+"""A host equals a twin that was freshly started with the same files. After the uninstall, it is as it was at first.
+
+Each difference that is allowed has its reason here. The lines are those of hosts/state.py.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from tests.soak.checkers import Finding
+
+_LINES_SHOWN: Final = 30
+_SOURCE: Final = re.compile(r"ip local (?P<vip>\S+) .*proto 77 .*src (?P<source>\S+)")
+
+
+def unlike_twin(host: set[str], twin: set[str], settings: Mapping[str, Any]) -> list[str]:
+    """The differences that are not allowed."""
+    host = _without_kept_sources(host, twin)
+    for pattern in _allowed(settings):
+        host = {line for line in host if not re.match(pattern, line)}
+        twin = {line for line in twin if not re.match(pattern, line)}
+    return _differences(host, twin)
+
+
+def nothing_installed(node: int, before: set[str], after: set[str]) -> list[Finding]:
+    if before == after:
+        return []
+    return [Finding("uninstall", node, listing(_differences(after, before)))]
+
+
+def listing(lines: list[str]) -> str:
+    text = "".join(f"\n      {line:.240}" for line in lines[:_LINES_SHOWN])
+    if len(lines) > _LINES_SHOWN:
+        text += f"\n      and {len(lines) - _LINES_SHOWN} more"
+    return text
+
+
+def _differences(seen: set[str], wanted: set[str]) -> list[str]:
+    return [f"{'has' if line in seen else 'lacks'} {line}" for line in sorted(seen ^ wanted)]
+
+
+def _allowed(settings: Mapping[str, Any]) -> Iterator[str]:
+    floating = settings.get("host.floating", ())
+    for address in map(re.escape, floating):  # any host may be the holder
+        yield rf"ip eth0 inet6? {address}/"
+        yield rf"ip (local )?{address} dev eth0 "
+    # A kernel setting that is no longer needed stays until the uninstall, because others may rely on it by now.
+    if all(":" in address for address in floating):
+        yield r"sysctl \S+/arp_"
+    if settings.get("host.masquerade") == "none":
+        yield r"sysctl \S+/vs/conntrack "
+
+
+def _without_kept_sources(host: set[str], twin: set[str]) -> set[str]:
+    """An address keeps the source that it got while it was sticky, because open connections use it."""
+    for route in filter(None, map(_SOURCE.match, sorted(host - twin))):
+        vip, source = route["vip"], route["source"]
+        if ":" in vip:  # our route has taken the place of the kernel's
+            plain = route.string.replace(f"proto 77 src {source} metric 1024", "proto kernel metric 0")
+        else:
+            plain = route.string.replace(f" src {source}", "")
+        if plain in twin:
+            host = {line for line in host if not re.search(rf"[ ']{re.escape(source)}[ '/]", f"{line} ")} | {plain}
+    return host
