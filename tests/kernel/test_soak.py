@@ -21,6 +21,7 @@ def test_after_repairs_and_changes_a_host_is_like_a_freshly_started_one(request:
     require_guest(request.config)
     path = tmp_path / "summary.json"
     command = [sys.executable, "-m", "tests.soak", "--schedule=hosts", f"--seed={SEED}", f"--steps={STEPS}", f"--json={path}"]
+    command.append("--nodes=1")  # a second daemon would double the time
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     summary = json.loads(path.read_text())

@@ -20,7 +20,7 @@ from tests.soak.hosts.layout import Way
 from tests.soak.hosts.network import Network
 from tests.soak.hosts.world import HostWorld
 
-_TURN_SECONDS: Final = 0.3
+_TURN_SECONDS: Final = 0.5
 _NEW_PER_TURN: Final = 3
 
 _now = time.perf_counter

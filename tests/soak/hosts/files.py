@@ -19,7 +19,7 @@ def config_text(world: HostWorld, host: int, directory: Path) -> str:
         "node.state_directory": str(directory / "state"),
         "node.realtime": False,
         "node.tags": {"zone": f"zone{host % 2}"},
-        "cluster.contacts": [address_of(other) for other in world.layout.hosts],
+        "cluster.contacts": [address_of(other) for other in world.layout.hosts if world.layout.size > 1],
         "cluster.insecure": True,
         "source": [{"name": "files", "place": f"file:{directory / 'vips.toml'}"}],
         "names.ipv4_range": "198.19.0.1-198.19.255.255",

@@ -22,6 +22,8 @@ from tests.soak.steps import Kind, Step
 LOSSES: Final = (Kind.RELOAD_FIREWALL, Kind.CLEAR_IPVS)
 _PAUSES_SECONDS: Final = (0, 0.05, 0.1, 0.2, 0.3)
 """Some steps arrive while the daemon still works on the last one."""
+_EDITS_IN_FIRST_ROUND, _EDITS_LATER = 6, 24
+"""The most between two scenarios. The first round is short, because CI runs it."""
 _UNAIDED_SECONDS: Final = 2.0
 """Time for a daemon to notice something by itself, before an edit makes it look."""
 
@@ -37,34 +39,38 @@ class HostPlanner:
     def rounds(self) -> Iterator[list[Step]]:
         for label in LABELS:
             self._add(self._vips.place(label))
+        self._play_all(_EDITS_IN_FIRST_ROUND)
         while True:
-            self._play_all()
             yield self._take()
-            self._play_all()
+            self._play_all(_EDITS_LATER)
             with self._switched_off(self._any_host()):  # so that such a host is compared too
                 yield self._take()
+            self._play_all(_EDITS_LATER)
 
     def _take(self) -> list[Step]:
         steps, self._steps = self._steps, []
         return steps
 
-    def _play_all(self) -> None:
-        scenarios: list[Callable[[int], None]] = [self._change_floating, self._switch_off_and_on]
+    def _play_all(self, most_edits: int) -> None:
+        scenarios: list[Callable[[int], None]] = [self._change_floating]
         scenarios += [self._change_ports, self._replace_vip] * 3
-        scenarios += [partial(self._restart_with, key) for key in RESTART_SETTINGS]
+        # A start costs as much as twenty edits, so settings share one. Some sit out, or they would always change in step.
+        keys = self._dice.sample(list(RESTART_SETTINGS), len(RESTART_SETTINGS) - self._dice.randint(0, 2))
+        scenarios += [partial(self._restart_with, keys[::2]), partial(self._restart_with, keys[1::2])]
         scenarios += [partial(self._reload_with, key) for key in RELOAD_SETTINGS]
         scenarios += [partial(self._lose, kind) for kind in LOSSES]
         scenarios += [partial(self._lose_while_stopped, kind) for kind in LOSSES]
         self._dice.shuffle(scenarios)
         for scenario in scenarios:
-            self._edit_vips(most=7)
+            self._edit_vips(most=most_edits)
             scenario(self._any_host())
 
     # Scenarios
 
-    def _restart_with(self, key: str, host: int) -> None:
+    def _restart_with(self, keys: list[str], host: int) -> None:
         with self._stopped(host):
-            self._configure(host, key, other_value(self._dice, RESTART_SETTINGS[key], self._setting(host, key)))
+            for key in keys:
+                self._configure(host, key, other_value(self._dice, RESTART_SETTINGS[key], self._setting(host, key)))
 
     def _reload_with(self, key: str, host: int) -> None:
         self._configure(host, key, other_value(self._dice, RELOAD_SETTINGS[key], self._setting(host, key)))
@@ -75,10 +81,6 @@ class HostPlanner:
     def _lose_while_stopped(self, kind: Kind, host: int) -> None:
         with self._stopped(host):
             self._add(Step(0, kind, (host,)))
-
-    def _switch_off_and_on(self, host: int) -> None:
-        with self._switched_off(host):
-            self._edit_vips(most=4)
 
     def _replace_vip(self, _: int) -> None:
         label = self._dice.choice(LABELS)

@@ -19,6 +19,7 @@ from tests.soak.hosts.world import HostWorld
 from tests.soak.steps import Kind, Step
 
 _START_SECONDS: Final = 120.0
+_ASK_SECONDS: Final = 0.3
 _FORK_SECONDS: Final = 0.05
 _SYSCTLS: Final = {"ipv4/vs/conntrack": 1, "ipv4/vs/expire_nodest_conn": 1, "ipv4/vs/expire_quiescent_template": 1}
 
@@ -77,6 +78,7 @@ class Site:
 
     def start(self, hosts: Collection[int]) -> None:
         def are_ready() -> bool:
+            time.sleep(_ASK_SECONDS)  # each answer takes the processor from the start
             return all(self.cluster.ask(host, "/v1/status")["state"] != "waiting" for host in hosts)
 
         self.cluster.start(hosts)
