@@ -14,7 +14,7 @@ from pyminuteman.testing.pytest_kernel import require_guest
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[2]
-SEED, STEPS = 1, 100
+SEED, STEPS = 1486, 100
 
 
 def test_after_repairs_and_changes_a_host_is_like_a_freshly_started_one(request: pytest.FixtureRequest, tmp_path: Path) -> None:

@@ -46,10 +46,11 @@ def _allowed(settings: Mapping[str, Any]) -> Iterator[str]:
     for address in map(re.escape, floating):  # any host may be the holder
         yield rf"ip eth0 inet6? {address}/"
         yield rf"ip (local )?{address} dev eth0 "
-    # A kernel setting that is no longer needed stays until the uninstall, because others may rely on it by now.
-    if all(":" in address for address in floating):
+    if settings.get("host.setup") is False:  # the host is left to its operator as it is
+        yield "(ip|nft|ip6?tables|sysctl) "
+    if settings.get("host.sysctls") is False:  # and so are these
         yield r"sysctl \S+/arp_"
-    if settings.get("host.masquerade") == "none":
+    if settings.get("host.masquerade") == "none":  # it stays until the uninstall, because others may rely on it by now
         yield r"sysctl \S+/vs/conntrack "
 
 

@@ -73,6 +73,10 @@ class Bystanders:
         clients = self._hosts[host]
         return not clients.is_paused and not clients.rules.is_whole
 
+    def has_silent_socket(self, host: int, since: float) -> bool:
+        with self._lock:
+            return any(flow.heard_at < since for flow in self._hosts[host].kept)
+
     def pause(self, host: int) -> None:
         """Close the host's sockets, and open none until a repair is expected."""
         clients = self._hosts[host]
@@ -81,6 +85,14 @@ class Bystanders:
             clients.rules.begin_outage()
             for flow in clients.kept + clients.new:
                 clients.drop(flow)
+
+    def renew(self, host: int) -> None:
+        """Replace the kept sockets of the host's own programs. An old source address rightly stays while one uses it."""
+        clients = self._hosts[host]
+        with self._lock:
+            for flow in list(clients.kept):
+                if flow.way.client == "host":
+                    clients.drop(flow)
 
     @contextmanager
     def outage(self, host: int) -> Iterator[None]:

@@ -40,7 +40,7 @@ RESTART_SETTINGS: Final = {
 RELOAD_SETTINGS: Final = {
     "host.drain_ports": (None, True),
     "ipvs.drain_seconds": (None, 0, 3),
-    "ipvs.audit_seconds": (None, 30),
+    "ipvs.audit_seconds": (None, 15),
     "ipvs.min_interval_seconds": (None, 0.2),
     "ipvs.adopt": (None, "desired", "everything"),
 }

@@ -25,6 +25,7 @@ def config_text(world: HostWorld, host: int, directory: Path) -> str:
         "names.ipv4_range": "198.19.0.1-198.19.255.255",
         "ipvs.managed": list(MANAGED),
         "ipvs.drain_seconds": 2,  # a comparison waits for the drains
+        "ipvs.audit_seconds": 12,  # and for an audit, which removes a source address that is no longer used
         "host.floating_wait_seconds": 3,  # a busy machine stalls the holder
         "api.socket": str(directory / "api.sock"),
         "api.group": "",

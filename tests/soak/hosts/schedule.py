@@ -108,6 +108,8 @@ class HostPlanner:
         for host in self._world.layout.hosts:
             self._add(Step(0, Kind.STOP, (host,)))
             self._configure(host, "host.floating", addresses)
+            if self._setting(host, "host.sysctls") is False:  # a new address needs the ARP settings
+                self._configure(host, "host.sysctls", None)
             self._add(Step(0, Kind.START, (host,)))
         for label, address in zip(LABELS, addresses, strict=False):
             self._add(self._vips.place(label, [address]))

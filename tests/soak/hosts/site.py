@@ -21,7 +21,13 @@ from tests.soak.steps import Kind, Step
 _START_SECONDS: Final = 120.0
 _ASK_SECONDS: Final = 0.3
 _FORK_SECONDS: Final = 0.05
-_SYSCTLS: Final = {"ipv4/vs/conntrack": 1, "ipv4/vs/expire_nodest_conn": 1, "ipv4/vs/expire_quiescent_template": 1}
+_SYSCTLS: Final = {
+    "ipv4/vs/conntrack": 1,
+    "ipv4/vs/expire_nodest_conn": 1,
+    "ipv4/vs/expire_quiescent_template": 1,
+    "ipv4/conf/all/arp_ignore": 3,
+    "ipv4/conf/all/arp_announce": 2,
+}
 
 
 class Site:

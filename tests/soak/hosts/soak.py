@@ -73,6 +73,11 @@ class HostSoak(Soak):
         if self._world.hosts[host].is_running:
             self._wait_while(lambda: self._client.is_recovering(host), f"all clients of n{host} are served again")
 
+    def _wait_for_answers(self, host: int) -> None:
+        """A socket that a late step has stalled must be found before it is closed."""
+        began = time.perf_counter()
+        self._wait_while(lambda: self._client.has_silent_socket(host, began), f"all sockets of n{host} are answered")
+
     def _wait_for_floating_vips_to_go(self, host: int) -> None:
         """An operator waits for that too, because services stay at an address that is no longer managed."""
         unused = set(FLOATING) - {target_of(vip).address for vip in self._world.vips.values()}
@@ -88,6 +93,8 @@ class HostSoak(Soak):
     def _end_round(self) -> None:
         for host in self._hosts:
             self._wait_for_traffic(host)
+            self._wait_for_answers(host)
+            self._client.renew(host)
         with TemporaryDirectory(prefix="minuteman-twin-") as directory, closing(Site(self._world, Path(directory))) as twin:
             twin.start(self._hosts)
             self._disturbed_at = time.perf_counter()
