@@ -17,7 +17,7 @@ _SOURCE: Final = re.compile(r"ip local (?P<vip>\S+) .*proto 77 .*src (?P<source>
 
 def unlike_twin(host: set[str], twin: set[str], settings: Mapping[str, Any]) -> list[str]:
     """The differences that are not allowed."""
-    host = _without_kept_sources(host, twin)
+    host = _without_kept_sources(_without_replaced_sources(host, settings), twin)
     for pattern in _allowed(settings):
         host = {line for line in host if not re.match(pattern, line)}
         twin = {line for line in twin if not re.match(pattern, line)}
@@ -63,5 +63,19 @@ def _without_kept_sources(host: set[str], twin: set[str]) -> set[str]:
         else:
             plain = route.string.replace(f" src {source}", "")
         if plain in twin:
-            host = {line for line in host if not re.search(rf"[ ']{re.escape(source)}[ '/]", f"{line} ")} | {plain}
+            host = _without(host, source) | {plain}
     return host
+
+
+def _without_replaced_sources(host: set[str], settings: Mapping[str, Any]) -> set[str]:
+    """A replaced source has a route from itself to itself. It stays for its connections, until the host's last VIP goes."""
+    announce = settings.get("host.announce", "address")
+    for route in filter(None, map(_SOURCE.match, sorted(host))):
+        forms_with_sources = ("address",) if ":" in route["source"] else ("address", "route")
+        if route["vip"] == route["source"] and announce in forms_with_sources:
+            host = _without(host, route["source"])
+    return host
+
+
+def _without(lines: set[str], address: str) -> set[str]:
+    return {line for line in lines if address not in re.split("[ '/]", line)}

@@ -12,7 +12,7 @@ from typing import Final
 from tests.soak.hosts.site import Site
 
 _IP_COMMANDS: Final = "link show\naddress show\nroute show table all\nrule show\n"
-_IP_NOISE: Final = re.compile(r"^\d+: |@\w+| qdisc .*|\\.*| expires \S+")
+_IP_NOISE: Final = re.compile(r"^\d+: |@\w+| qdisc .*|\\.*")
 _LINK_LOCAL: Final = re.compile("fe80:|ff00:")
 _SYSCTLS: Final = ("ipv4/vs/*", "ipv4/conf/*/arp_[ai][ng]*", "ipv?/conf/all/forwarding", "ipv6/conf/eth0/accept_ra")
 
@@ -21,6 +21,8 @@ def kernel_state(site: Site, host: int) -> set[str]:
     """What the system's own tools show."""
     lines = {f"ipvs {line}" for line in site.network.run(host, "ipvsadm", "-Sn").splitlines()}
     for line in site.network.run(host, "ip", "-o", "-batch", "-", text=_IP_COMMANDS).splitlines():
+        if " expires " in line:  # the kernel keeps the route of an IPv6 lease for the rest of its ten seconds
+            continue
         if not _LINK_LOCAL.search(line):  # those come from random hardware addresses
             lines.add(" ".join(["ip", *_IP_NOISE.sub("", line).split()]))
     lines.update(_nftables(site.network.run(host, "nft", "-j", "list", "ruleset")))
