@@ -18,6 +18,10 @@ _SOURCE: Final = re.compile(r"ip local (?P<vip>\S+) .*proto 77 .*src (?P<source>
 def unlike_twin(host: set[str], twin: set[str], settings: Mapping[str, Any]) -> list[str]:
     """The differences that are not allowed."""
     host = _without_kept_sources(_without_replaced_sources(host, settings), twin)
+    # Our IPv6 route has taken the place of the kernel's, which cannot be put back. Without a source, it does the same.
+    for line in host - twin:
+        if (plain := line.replace("proto 77 metric 1024", "proto kernel metric 0")) in twin - host:
+            host = host - {line} | {plain}
     for pattern in _allowed(settings):
         host = {line for line in host if not re.match(pattern, line)}
         twin = {line for line in twin if not re.match(pattern, line)}
@@ -50,8 +54,6 @@ def _allowed(settings: Mapping[str, Any]) -> Iterator[str]:
         yield "(ip|nft|ip6?tables|sysctl) "
     if settings.get("host.sysctls") is False:  # and so are these
         yield r"sysctl \S+/arp_"
-    if settings.get("host.masquerade") == "none":  # it stays until the uninstall, because others may rely on it by now
-        yield r"sysctl \S+/vs/conntrack "
 
 
 def _without_kept_sources(host: set[str], twin: set[str]) -> set[str]:

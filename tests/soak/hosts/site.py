@@ -45,6 +45,9 @@ class Site:
                 self._write_config(host)
                 if world.hosts[host].settings.get("host.sysctls") is False:  # they are then the operator's job
                     self.network.set_sysctls(host, _SYSCTLS)
+                if world.hosts[host].is_switched_off:
+                    # On the older host this stays until the uninstall, and it decides whether there is a second chance.
+                    self.network.set_sysctls(host, {"ipv4/vs/conntrack": 1})
             self._stack = stack.pop_all()
 
     def close(self) -> None:
