@@ -180,3 +180,14 @@ def test_a_new_tool_removes_the_second_chance_of_killed_processes_only(tmp_path:
     with closing(Listener(slots=[1])):
         start(replace(USUAL, masquerade="iptables"), tmp_path, [])
     assert [vip in rules() for vip in STAYING[:2]] == [False, True]
+
+
+def test_a_new_guard_of_iptables_admits_clients_before_the_first_sync(tmp_path: Path) -> None:
+    guarded = replace(USUAL, masquerade="iptables")
+    start(replace(guarded, guard=False), tmp_path)
+    with HostSetup(guarded, journal=Journal(tmp_path)) as setup, Inside() as client:
+        wire(client, "c", 6)
+        client.run(partial(ip, "route add default via 10.6.0.1"))
+        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        setup.set_up()
+        client.run(partial(socket.create_connection, (STAYING[0], 80), PATIENCE_SECONDS)).close()
