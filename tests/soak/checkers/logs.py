@@ -42,6 +42,12 @@ _ALLOWED: Final = (
         "the firewall was reloaded",
         lambda done: Kind.RELOAD_FIREWALL in done,
     ),
+    _Allowed(
+        "host",
+        re.compile("ip6?tables refused our rules: .*(Bad rule|No chain|No such file|does not exist)"),
+        "the firewall was reloaded between a reading of the rules and their change",
+        lambda done: Kind.RELOAD_FIREWALL in done,
+    ),
 )
 _JUDGED_EVENTS: Final = frozenset({"sync_failed", "refused", "held_back", "host"})
 
