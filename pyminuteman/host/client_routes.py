@@ -80,7 +80,8 @@ class ClientRoutes:
         gone = [routes.pop(address) for address in addresses if address in routes]
         failed = links.carry_out([(route.address, messages.route_request(route, add=False)) for route in gone], add=False)
         if link is not None:
-            failed |= links.change(self._mode, link, self._sources_of(gone), add=False)
+            unmarked = self._sources_of(gone).difference(routes)  # one that was once replaced goes with its mark
+            failed |= links.change(self._mode, link, unmarked, add=False)
         return failed
 
     def remove_all(self, links: Links, link: Link | None) -> frozenset[str]:
@@ -131,12 +132,15 @@ class ClientRoutes:
             if source in usable
             if source not in needs.addresses  # a VIP has the better right
         }
-        taken = {*needs.addresses, *before.values(), *self._floating}
+        # A replaced source may serve again. Otherwise each return to masquerading would add another one.
+        in_use = {source for address, source in before.items() if source != address}
+        taken = {*needs.addresses, *in_use, *self._floating}
         for address in sorted((addresses & needs.hashed) - chosen.keys()):
             for candidate in usable.candidates(address, host):
                 if candidate in taken:
                     continue
-                if links.has_route_to(candidate):  # a machine may have it
+                is_ours = before.get(candidate) == candidate
+                if not is_ours and links.has_route_to(candidate):  # a machine may have it
                     continue
                 chosen[address] = candidate
                 taken.add(candidate)

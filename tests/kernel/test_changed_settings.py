@@ -191,3 +191,24 @@ def test_a_new_guard_of_iptables_admits_clients_before_the_first_sync(tmp_path: 
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
         setup.set_up()
         client.run(partial(socket.create_connection, (STAYING[0], 80), PATIENCE_SECONDS)).close()
+
+
+def test_sticky_vips_get_their_old_sources_back_with_masquerading(tmp_path: Path) -> None:
+    def sources() -> list[str]:
+        routes = [subprocess.check_output(["ip", "route", "get", vip], text=True) for vip in STAYING]
+        return re.findall(r"src (\S+)", "".join(routes))
+
+    before = network()
+    start(USUAL, tmp_path)
+    first = sources()
+    for _ in range(2):
+        start(SETTINGS["no rules"], tmp_path)
+        start(USUAL, tmp_path)
+        assert sources() == first
+    start(USUAL, tmp_path, set(STAYING) - STICKY)
+    start(USUAL, tmp_path)
+    assert sources() == first
+    for vip in STAYING:
+        socket.create_connection((vip, 80), PATIENCE_SECONDS).close()
+    undo(USUAL, tmp_path)
+    assert network() == before

@@ -59,24 +59,34 @@ def _allowed(settings: Mapping[str, Any]) -> Iterator[str]:
 def _without_kept_sources(host: set[str], twin: set[str]) -> set[str]:
     """An address keeps the source that it got while it was sticky, because open connections use it."""
     for route in filter(None, map(_SOURCE.match, sorted(host - twin))):
-        vip, source = route["vip"], route["source"]
-        if ":" in vip:  # our route has taken the place of the kernel's
-            plain = route.string.replace(f"proto 77 src {source} metric 1024", "proto kernel metric 0")
-        else:
-            plain = route.string.replace(f" src {source}", "")
-        if plain in twin:
-            host = _without(host, source) | {plain}
+        if _plain(route) in twin:
+            host = _without(host, route["source"]) | {_plain(route)}
     return host
 
 
 def _without_replaced_sources(host: set[str], settings: Mapping[str, Any]) -> set[str]:
     """A replaced source has a route from itself to itself. It stays for its connections, until the host's last VIP goes."""
     announce = settings.get("host.announce", "address")
-    for route in filter(None, map(_SOURCE.match, sorted(host))):
-        forms_with_sources = ("address",) if ":" in route["source"] else ("address", "route")
-        if route["vip"] == route["source"] and announce in forms_with_sources:
-            host = _without(host, route["source"])
+    routes = list(filter(None, map(_SOURCE.match, host)))
+    in_use = {route["source"] for route in routes if route["vip"] != route["source"]}
+    for route in routes:
+        source = route["source"]
+        forms_with_sources = ("address",) if ":" in source else ("address", "route")
+        if route["vip"] != source or announce not in forms_with_sources:
+            continue
+        host = host - {route.string}
+        if source not in in_use:
+            host = _without(host, source)
+        elif ":" in source:
+            host |= {_plain(route)}
     return host
+
+
+def _plain(route: re.Match[str]) -> str:
+    """The route of an address that has never had a source."""
+    if ":" in route["vip"]:  # ours has taken the place of the kernel's
+        return route.string.replace(f"proto 77 src {route['source']} metric 1024", "proto kernel metric 0")
+    return route.string.replace(f" src {route['source']}", "")
 
 
 def _without(lines: set[str], address: str) -> set[str]:
