@@ -70,6 +70,11 @@ class Leftovers:
         if self._may_restore_arp(vips):
             self._arp.undo()
 
+    def may_have_changed_tool(self) -> bool:
+        """Whether the second chance of a killed process may be in another tool than the next one will use."""
+        # Settings without rules of their own give it nftables, and the journal does not record that.
+        return self._filter.has_used_iptables()
+
     def _may_restore_arp(self, vips: frozenset[str]) -> bool:
         if not self._journal.recall(namespace_id(self._netns), self._arp.name):
             return False

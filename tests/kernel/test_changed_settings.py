@@ -212,3 +212,13 @@ def test_sticky_vips_get_their_old_sources_back_with_masquerading(tmp_path: Path
         socket.create_connection((vip, 80), PATIENCE_SECONDS).close()
     undo(USUAL, tmp_path)
     assert network() == before
+
+
+@pytest.mark.parametrize(("old", "new"), [("iptables", "nft"), ("nft", "iptables")])
+def test_the_second_chance_changes_its_tool_also_beside_settings_without_rules(old: str, new: str, tmp_path: Path) -> None:
+    by_tool = {"iptables": replace(USUAL, masquerade="iptables"), "nft": SETTINGS["no rules"]}
+    start(by_tool[old], tmp_path, [])
+    RetryFilter(old, 0).set_to(frozenset({(STAYING[0], 80)}))
+    assert "retry" in rules().lower()
+    start(by_tool[new], tmp_path, [])
+    assert "retry" not in rules().lower()
