@@ -93,10 +93,6 @@ class Site:
         self.cluster.start(hosts)
         self.cluster.wait_until(are_ready, f"the daemons of {list(hosts)} are ready", _START_SECONDS)
 
-    def served_addresses(self, host: int) -> set[str]:
-        with self.cluster.table(host) as table:
-            return {service.key.address for service in table.snapshot()}
-
     def uninstall(self, host: int) -> None:
         """Follow docs/how-to/install-as-a-service.md."""
         self.cluster.signal(host, signal.SIGUSR2)

@@ -13,11 +13,9 @@ from tests.soak.checkers import Finding
 from tests.soak.checkers.twin import listing, nothing_installed, unlike_twin
 from tests.soak.hosts.answers import wrong_answers
 from tests.soak.hosts.bystanders import Bystanders
-from tests.soak.hosts.layout import FLOATING
 from tests.soak.hosts.schedule import LOSSES, HostPlanner
 from tests.soak.hosts.site import Site
 from tests.soak.hosts.state import daemon_state, kernel_state
-from tests.soak.hosts.vip_edits import target_of
 from tests.soak.hosts.world import HostWorld
 from tests.soak.soak import Options, Soak
 from tests.soak.steps import Kind, Step
@@ -47,12 +45,8 @@ class HostSoak(Soak):
         return HostPlanner(self.options.seed, self.options.nodes).rounds()
 
     def _do(self, step: Step) -> None:
-        host = step.nodes[0]
-        is_stop = step.kind in {Kind.STOP, Kind.CRASH}
-        if is_stop or step.kind in LOSSES:
-            self._wait_for_traffic(host)  # the next repair would hide a fault of the last one
-        if is_stop:
-            self._wait_for_floating_vips_to_go(host)
+        if step.kind in {Kind.STOP, Kind.CRASH, *LOSSES}:
+            self._wait_for_traffic(step.nodes[0])  # the next repair would hide a fault of the last one
         super()._do(step)
 
     def _apply(self, step: Step) -> None:
@@ -77,11 +71,6 @@ class HostSoak(Soak):
         """A socket that a late step has stalled must be found before it is closed."""
         began = time.perf_counter()
         self._wait_while(lambda: self._client.has_silent_socket(host, began), f"all sockets of n{host} are answered")
-
-    def _wait_for_floating_vips_to_go(self, host: int) -> None:
-        """An operator waits for that too, because services stay at an address that is no longer managed."""
-        unused = set(FLOATING) - {target_of(vip).address for vip in self._world.vips.values()}
-        self._wait_while(lambda: unused & self._stage.served_addresses(host), f"n{host} has no service at {unused}")
 
     def _wait_while(self, is_pending: Callable[[], object], what: str) -> None:
         def is_over() -> bool:
