@@ -8,11 +8,13 @@ import pytest
 import trio
 
 from pyminuteman import HealthCheck
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.membership import MembershipConfig
 from pyminuteman.sources.push import PushSource
 from tests.controller.fleet import complaints
-from tests.controller.kernel_rig import WEB, Rig, vip
+from tests.controller.kernel_rig import API, WEB, Rig, vip
 from tests.controller.test_cluster_behaviour import all_have
+from tests.controller.test_store_outages import CHECK, World
 from tests.controller.virtual_cluster import Node, open_cluster
 from tests.support.virtual_time import on_virtual_clock
 
@@ -119,3 +121,50 @@ async def test_the_publishers_yield_to_a_node_that_had_delegated_to_them():
             node.source.fail()
         healthy.source.push([vip(WEB, *NEW)])
         await all_have(nodes, NEW, seconds=60)
+
+
+@pytest.mark.parametrize("whose", ["VIP", "source"])
+@on_virtual_clock
+async def test_a_node_that_has_yielded_goes_on_checking(monkeypatch, whose):
+    world, check = World(monkeypatch), CHECK if whose == "VIP" else None
+    world.failing = {2}
+    async with readers(2) as (_, (healthy, blind)):
+        for node in (healthy, blind):
+            node.configure(health={"web": SourceHealthConfig(check=CHECK if whose == "source" else "syn")})
+            node.source.push([vip(WEB, 2, *OLD, check=check)])
+        await trio.sleep(10)
+        blind.source.fail()
+        healthy.source.push([vip(WEB, 2, *NEW, check=check)])
+        await trio.sleep(15)
+        await all_have([healthy, blind], {2: 0, **NEW})
+        await healthy.stop()
+        world.failing = {22}
+        await all_have([blind], {2: 1, 22: 0, 23: 1}, seconds=90)
+
+
+@on_virtual_clock
+async def test_later_readings_are_followed_too_unless_they_are_empty():
+    async with readers(2) as (_, (healthy, blind)):
+        claims = healthy.runner.parts.builder.claims
+        blind.source.fail()
+        for reading, kept in (
+            ([], 3),
+            ([vip(WEB, *NEW)], 2),
+            ([], 2),
+            ([vip(WEB, *NEW, weight=2)], 0),
+            ([vip(WEB, *OLD)], 3),
+            ([vip(WEB, *OLD, scheduler="sh")], 0),
+            ([vip(API, *OLD)], 0),
+        ):
+            healthy.source.push(reading)
+            await trio.sleep(10)
+            assert sum(len(claim.vip.backends) for claim in claims.claims_by(blind.id)) == kept
+            assert bool(await named(healthy)) == (not reading)
+
+
+@on_virtual_clock
+async def test_a_reader_that_publishes_nothing_is_not_named():
+    async with readers(2) as (_, (healthy, other)):
+        await other.runner.store.change_own({"unread/other": b"1 shared"})
+        await trio.sleep(1)
+        assert await named(healthy) == []

@@ -5,12 +5,15 @@ same one only by having had the same reading.
 
 1. A node that cannot read a registry publishes ``unread/SOURCE``, with the digest of its last reading.
 2. A node that has just had that reading, and now publishes a newer one, answers with ``superseded/DIGEST``.
-3. The first node then withdraws its claims, and uses those of the others, until it reads the registry again.
+3. Until it reads the registry again, the first node then claims only what the others still claim. It must not withdraw that
+   too, because a node makes a source's checks only for its own claims.
+4. If the others claim nothing, their reading may be a fault, so it changes nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from pyminuteman.addresses import NodeId
@@ -18,16 +21,17 @@ from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.own import SourceSnapshot, Summary
 from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.sources.base import SourceState
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import VIP, Backend, VIPKey
 
 UNREAD: Final = "unread/"
 SUPERSEDED: Final = "superseded/"
 PREFIXES: Final = (UNREAD, SUPERSEDED)
 _SHARED: Final = b" shared"
-"""Follows the digest, unless the registry tells each node only of its own host, as Docker does."""
+"""Follows the digest, unless the registry tells each node only of its own host, as Docker does, or the node has yielded."""
 _RECENT_SECONDS: Final = 600.0
 """A source may take two minutes to notice a fault. Registries that have differed for much longer are not the same."""
 _RECENT_MAX: Final = 2000
-_EMPTY: Final = SourceState()
 
 
 class Yielding:
@@ -37,30 +41,37 @@ class Yielding:
         self._store = store
         self._claims = claims
         self._unread: dict[str, Summary] = {}
-        self._yielded: frozenset[str] = frozenset()
+        self._yielded: dict[str, list[Claim]] = {}
+        """The claims that each source last yielded to."""
         self._present: dict[str, str] = {}
         self._recent: dict[str, float] = {}
         """The earlier readings, oldest first, with the time when each was replaced. A digest covers its source's name."""
 
     def outline(self) -> object:
         """A value that changes when this node has to publish again."""
-        return self._to_yield(), [self._store.get_all(UNREAD + name) for name in self._present]
+        return list(map(self._newer, self._unread)), [self._store.get_all(UNREAD + name) for name in self._present]
 
     def effective(self, sources: Sequence[SourceSnapshot]) -> list[SourceSnapshot]:
-        """The sources, of which those that yield are empty. Call :meth:`follow` with the result of describing them."""
-        self._yielded = self._to_yield().intersection(source.name for source in sources if source.is_unread)
-        return [source._replace(state=_EMPTY) if source.name in self._yielded else source for source in sources]
+        """The sources without what they yield. Call :meth:`follow` with the result of describing them."""
+        yielded: dict[str, list[Claim]] = {}
+        for source in sources:
+            if not source.is_unread:
+                continue
+            if newer := self._newer(source.name) or self._yielded.get(source.name):
+                yielded[source.name] = newer
+        self._yielded = yielded
+        return [_narrowed(source, yielded[source.name]) if source.name in yielded else source for source in sources]
 
-    def _to_yield(self) -> frozenset[str]:
-        return frozenset(filter(self._yields, self._unread))
-
-    def _yields(self, name: str) -> bool:
-        if self._store.get_all(SUPERSEDED + self._unread[name].digest).keys() - {self._store.me}:
-            return True
-        if name not in self._yielded:
-            return False
-        # The answer has gone with its node. What is left of the newer reading is still better than the old one.
-        return any(claim.source == name for claim in self._claims.all())
+    def _newer(self, name: str) -> list[Claim]:
+        """The claims that this source has to yield to now."""
+        if name not in self._unread:
+            return []
+        answering = self._store.get_all(SUPERSEDED + self._unread[name].digest).keys() - {self._store.me}
+        # An answer goes with its node. What is left of the newer reading is still better than the old one.
+        if not answering and name not in self._yielded:
+            return []
+        outdated = {str(node) for node in (self._store.me, *self._of_others(name)) if node not in answering}
+        return [claim for claim in self._claims.all() if claim.source == name and claim.node not in outdated]
 
     def follow(
         self, sources: Sequence[SourceSnapshot], summaries: Mapping[str, Summary], delegated: Container[str], now: float
@@ -75,7 +86,8 @@ class Yielding:
             last = before.get(source.name, summaries[source.name])
             if source.is_unread and last.digest:
                 self._unread[source.name] = last
-                entries[UNREAD + source.name] = last.digest.encode() + (_SHARED if last.lists_other_hosts else b"")
+                may_mislead = last.lists_other_hosts and not self._newer(source.name)
+                entries[UNREAD + source.name] = last.digest.encode() + (_SHARED if may_mislead else b"")
             for digest in map(_digest_of, self._of_others(source.name).values()):
                 if self._supersedes(source, digest, is_delegated=source.name in delegated):
                     entries[SUPERSEDED + digest] = b""
@@ -115,6 +127,34 @@ class Yielding:
                 continue
             if entry.owner != self._store.me and self._claims.claims_by(entry.owner, name):
                 yield name, entry.owner
+
+
+def _narrowed(source: SourceSnapshot, newer: Iterable[Claim]) -> SourceSnapshot:
+    """A source with only the VIPs and backends that the newer claims describe in the same way."""
+    by_key: dict[VIPKey, list[Claim]] = {}
+    for claim in newer:
+        by_key.setdefault(claim.vip.key, []).append(claim)
+    vips: list[VIP] = []
+    for vip in () if source.state is None else source.state.vips:
+        confirmed: set[object] = set()
+        for claim in by_key.get(vip.key, ()):
+            if _terms(claim) == _terms(Claim(vip)):
+                confirmed.update(map(_role, claim.vip.backends))
+        backends = [backend for backend in vip.backends if _role(backend) in confirmed]
+        if not backends:
+            continue
+        # The same object is not encoded again.
+        vips.append(vip if len(backends) == len(vip.backends) else vip.with_backends(backends))
+    return source._replace(state=SourceState(tuple(vips)))
+
+
+def _terms(claim: Claim) -> object:
+    """Other nodes' claims have only the text of a check."""
+    return claim.vip.principal, replace(claim.vip.settings, check=None), claim.check_text
+
+
+def _role(backend: Backend) -> object:
+    return backend.key, backend.weight, backend.backup, backend.local
 
 
 def _digest_of(value: bytes) -> str:
