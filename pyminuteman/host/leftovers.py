@@ -49,6 +49,8 @@ class Leftovers:
     def prune_addresses(self, vips: frozenset[str]) -> None:
         """Move these VIPs from the old places to the present one, and remove the rest there, with the devices."""
         new, lingering = self._addresses, frozenset[str]()
+        if new is None and not self._places.are_managed():  # the addresses may be those that the VIPs now rely on
+            return
         for place in self._places.used():
             if new is not None:
                 if place == Place(new.mode, new.device):
@@ -62,6 +64,7 @@ class Leftovers:
         self.lingering = lingering
         needed = {place.device for place in self._places.used()}
         self._device.prune(needed if new is None else needed | {new.device})
+        self._places.set_managed(are_managed=bool(needed))
 
     def prune_protection(self, vips: frozenset[str]) -> None:
         """Remove the rules and ARP settings that are not wanted. Call it once the addresses that they protect have gone."""

@@ -30,6 +30,7 @@ ADDRESS_STEP: Final = "addresses"
 """The first mode, and the addresses that were found then. Releases up to 0.7.0 take any other key in it for an address."""
 _USED: Final = "places in use"
 _FOUND: Final = "found in places"
+_MANAGED: Final = "places are managed"
 
 
 class Place(NamedTuple):
@@ -76,7 +77,7 @@ class Places:
         """Record a place before our first change of it."""
         namespace, place = namespace_id(self._netns), Place(addresses.mode, addresses.device)
         if not self._recall(ADDRESS_STEP):
-            for step in (_USED, _FOUND):  # the undo of an older release leaves them
+            for step in (_USED, _FOUND, _MANAGED):  # the undo of an older release leaves them
                 self._journal.forget(namespace, step)
             before = dict.fromkeys(sorted(addresses.present()), "there")
             self._write([place], {place: frozenset(before)})
@@ -93,8 +94,20 @@ class Places:
         self._write(self.used(), self.found())  # the record may still be that of an older release
         self._journal.forget(namespace_id(self._netns), _USED, [str(place)])
 
+    def are_managed(self) -> bool:
+        """Whether a node is known to have announced there. After ``doctor --fix``, users add the addresses themselves."""
+        return bool(self._recall(_MANAGED))
+
+    def set_managed(self, *, are_managed: bool) -> None:
+        if are_managed == self.are_managed():
+            return
+        if are_managed:
+            self._journal.remember(namespace_id(self._netns), _MANAGED, {"by": "node"})
+        else:
+            self._journal.forget(namespace_id(self._netns), _MANAGED)
+
     def forget(self) -> None:
-        for step in (ADDRESS_STEP, _USED, _FOUND):
+        for step in (ADDRESS_STEP, _USED, _FOUND, _MANAGED):
             self._journal.forget(namespace_id(self._netns), step)
 
     def _write(self, used: list[Place], found: Mapping[Place, frozenset[str]]) -> None:

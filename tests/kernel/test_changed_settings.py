@@ -137,6 +137,15 @@ def test_an_address_of_another_program_stays_on_the_old_device(new: str, tmp_pat
     assert [line.split()[2] for line in network() if line.startswith("minuteman ")] == ["11.0.0.9/32"]
 
 
+def test_addresses_that_were_added_by_hand_after_doctor_stay_with_announce_none(tmp_path: Path) -> None:
+    with HostSetup(USUAL, journal=Journal(tmp_path)) as setup:
+        setup.set_up()
+    ip(f"address add {STAYING[0]}/32 dev minuteman scope host")
+    before = network()
+    start(SETTINGS["none"], tmp_path)
+    assert network() == before
+
+
 def test_devices_of_the_operator_get_their_own_addresses_back(tmp_path: Path) -> None:
     for device, address in ("minuteman", "11.0.0.8"), ("vips", "11.0.0.9"):
         ip(f"link add {device} up type dummy", f"address add {address}/32 dev {device} scope host")
@@ -151,7 +160,7 @@ def test_devices_of_the_operator_get_their_own_addresses_back(tmp_path: Path) ->
 
 def test_the_journal_of_an_older_release_is_enough(tmp_path: Path) -> None:
     start(USUAL, tmp_path)
-    for step in ("places in use", "found in places"):
+    for step in ("places in use", "found in places", "places are managed"):
         Journal(tmp_path).forget(namespace_id(None), step)
     start(SETTINGS["renamed route"], tmp_path)
     assert "minuteman" not in network()
