@@ -722,3 +722,11 @@ def test_a_check_that_is_a_table_is_described_without_its_secrets(file):
     config = load_config(file(KEYED + '[health]\ncheck = { kind = "http", path = "/up?token=hunter2" }\n'))
     assert describe(config)["health"]["check"] == {"kind": "http", "path": "/up?***"}
     assert read_config(describe(config, secrets=True)) == config
+
+
+def test_more_addresses_than_a_member_can_have_are_refused() -> None:
+    addresses = [f"10.0.0.{number}" for number in range(1, 18)]
+    read_config({"node": {"bind": "127.0.0.1", "addresses": addresses[:16]}})
+    with pytest.raises(Invalid) as caught:
+        read_config({"node": {"bind": "127.0.0.1", "addresses": addresses}})
+    assert caught.value.place == ("node", "addresses")
