@@ -83,3 +83,23 @@ async def test_roles_are_followed_during_an_outage_and_no_old_result_returns(mon
         world.checks.clear()
         await trio.sleep(10)
         assert world.checks.keys() == {(1, 1), (2, 2)}
+
+
+@on_virtual_clock
+async def test_a_page_that_only_its_own_host_may_read_takes_no_backend_out(monkeypatch):
+    async def answer(check):
+        await trio.lowlevel.checkpoint()
+        if check.address != f"10.0.0.{HOST.get()}":
+            raise CheckFailed(f"{check.address}: answered 403")
+
+    world = World(monkeypatch)
+    monkeypatch.setattr(HTTPCheck, "run", answer)
+    async with open_cluster() as cluster:
+        cluster.config = MembershipConfig(heartbeat_interval_seconds=2)
+        nodes = [await cluster.start() for _ in range(2)]
+        for node in nodes:
+            node.source.push([vip(WEB, 1, 2, check=CHECK)])
+        await trio.sleep(30)
+        world.problem = "etcd cannot be reached"
+        await trio.sleep(15)
+        await all_have(nodes, {1: 1, 2: 1})

@@ -7,6 +7,7 @@ the store alone would take backends out.
 from __future__ import annotations
 
 from pyminuteman.controller.backends.running_checks import CheckKey, Results
+from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
 
 
@@ -32,6 +33,14 @@ class StandIns:
         if not self.unanswered:
             return results
         for key in self.unanswered & results.keys():
-            if results[key].has_passed or results[key].failure is Result.FAILED:
+            if _has_answer(results[key]):
                 self.unanswered.remove(key)
         return {key: health for key, health in results.items() if key not in self.unanswered}
+
+
+def _has_answer(health: Health) -> bool:
+    if health.has_passed:
+        return True
+    if ": answered 403" in health.reason:  # a web server's own firewall, which says nothing about its health
+        return False
+    return health.failure is Result.FAILED
