@@ -1,7 +1,7 @@
 """An HTTP client, with limits on time, size and redirects.
 
 TLS is verified by default. Redirects go to the caller, because a source needs to know that the leader has moved. Every failure
-is an :class:`HttpError`.
+is an :class:`HttpError`. Each request uses the token and the certificates that are on disk at that time.
 
 No secret reaches a message or a log, including the logs of httpx2 and httpcore2. The user info and the query of a URL, the
 token and the values of configured headers all count as secrets.
@@ -16,6 +16,7 @@ import os
 import socket
 import ssl
 from base64 import b64encode
+from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -24,6 +25,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 from urllib.parse import unquote, unquote_plus, urlsplit, urlunsplit
 
+from pyminuteman._system.file_stamps import stamp_of
 from pyminuteman._system.tls import verifying_context
 from pyminuteman._util.encodings import decode
 from pyminuteman._util.strings import printable
@@ -232,6 +234,65 @@ class HttpResponse:
         return bytes(body)
 
 
+class _Pools:
+    """A client's connections. When a TLS file changes, new requests get a new pool, and open ones finish in the old one."""
+
+    def __init__(self, options: HttpOptions, *, is_tls: bool) -> None:
+        self._options = options
+        self._tls_files = (options.ca_file, options.certificate_file, options.key_file) if is_tls else ()
+        self._stamps = list(map(stamp_of, self._tls_files))
+        self._current = self._create()
+        self._requests = Counter({self._current: 0})
+        self.problem = ""
+        """Why the files on disk are not in use, as the end of an error's message; empty if they are."""
+
+    @asynccontextmanager
+    async def current(self) -> AsyncIterator[httpx2.AsyncHTTPTransport]:
+        """The pool for one request."""
+        self._renew()
+        pool = self._current
+        self._requests[pool] += 1
+        try:
+            yield pool
+        finally:
+            self._requests[pool] -= 1
+            await self._close_unused()
+
+    async def _close_unused(self) -> None:
+        unused = [old for old, count in self._requests.items() if old is not self._current and not count]
+        for old in unused:  # before any wait, so that no other task closes them too
+            del self._requests[old]
+        for old in unused:
+            with anyio.CancelScope(shield=True, deadline=anyio.current_time() + 1):
+                await old.aclose()
+
+    async def aclose(self) -> None:
+        for pool in list(self._requests):
+            await pool.aclose()
+
+    def _renew(self) -> None:
+        self.problem = ""
+        stamps = list(map(stamp_of, self._tls_files))
+        if stamps == self._stamps:
+            return
+        try:
+            self._current = self._create()
+        except ConfigurationError as error:  # the certificate may have been written, and its key not yet
+            self.problem = f" (the previous certificates are still in use: {error})"
+        else:
+            self._stamps = stamps
+
+    def _create(self) -> httpx2.AsyncHTTPTransport:
+        path = self._options.unix_socket
+        return httpx2.AsyncHTTPTransport(
+            verify=self._options.ssl_context() if self._tls_files else False,
+            uds=None if path is None else str(path),
+            socket_options=_KEEPALIVE if path is None else None,
+            # Callers limit their own concurrency: the default pool size would stall the 101st blocking query.
+            limits=httpx2.Limits(max_connections=None, max_keepalive_connections=20),
+        )
+
+
 class HttpClient:
     """A client of one server, with persistent connections. An async context manager."""
 
@@ -257,17 +318,9 @@ class HttpClient:
         self._basic = {"authorization": f"Basic {basic}"} if user or password else {}
         self._secrets = (password or user, basic) if self._basic else ()  # a user without a password is a token
         self.base_url = base_url.rstrip("/")
-        verify: ssl.SSLContext | bool = self.options.ssl_context() if parts.scheme == "https" else False
-        path = self.options.unix_socket
-        self._transport = httpx2.AsyncHTTPTransport(
-            verify=verify,
-            uds=None if path is None else str(path),
-            socket_options=_KEEPALIVE if path is None else None,
-            # Callers limit their own concurrency: the default pool size would stall the 101st blocking query.
-            limits=httpx2.Limits(max_connections=None, max_keepalive_connections=20),
-        )
+        self._pools = _Pools(self.options, is_tls=parts.scheme == "https")
         self._client = httpx2.AsyncClient(
-            transport=self._transport,
+            transport=httpx2.AsyncBaseTransport(),  # this client only builds the requests
             timeout=self.options.timeout_seconds,
             # No compression, so no decompression bombs.
             headers={"user-agent": "pyminuteman", "accept-encoding": "identity", **self.options.headers},
@@ -282,6 +335,7 @@ class HttpClient:
     async def __aexit__(self, *_error: object) -> None:
         with anyio.CancelScope(shield=True, deadline=anyio.current_time() + 1):
             await self._client.aclose()
+            await self._pools.aclose()
 
     @asynccontextmanager
     async def stream(
@@ -316,28 +370,29 @@ class HttpClient:
         if content is not None:
             sent.setdefault("content-type", "application/json")
         wait = httpx2.USE_CLIENT_DEFAULT if timeout_seconds is None else timeout_seconds
-        try:
-            request = self._client.build_request(
-                method, url, content=content, params=dict(query) if query else None, headers=sent, timeout=wait
-            )
-            response = await self._send(request)
-        except (httpx2.InvalidURL, httpx2.LocalProtocolError, UnicodeEncodeError):  # their messages quote what is invalid
-            raise HttpError(f"{shown}: the URL or a header is invalid") from None
-        except httpx2.HTTPError as error:
-            raise HttpError(f"{shown}: {_reason(error, hidden)}", errno=_errno(error)) from None
-        answer = HttpResponse(response, shown, hidden)
-        try:
-            if not response.is_success:
-                raise await _refusal(answer)
-            encoding = answer.headers.get("content-encoding", "identity")
-            if encoding != "identity":
-                raise HttpError(
-                    f"{shown}: the answer is in encoding {printable(encoding, '?')[:20]!r}, which was not asked for"
+        async with self._pools.current() as pool:
+            try:
+                request = self._client.build_request(
+                    method, url, content=content, params=dict(query) if query else None, headers=sent, timeout=wait
                 )
-            yield answer
-        finally:
-            with anyio.CancelScope(shield=True, deadline=anyio.current_time() + 1):
-                await answer.aclose()
+                response = await self._send(request, pool)
+            except (httpx2.InvalidURL, httpx2.LocalProtocolError, UnicodeEncodeError):  # their messages quote what is invalid
+                raise HttpError(f"{shown}: the URL or a header is invalid") from None
+            except httpx2.HTTPError as error:
+                raise HttpError(f"{shown}: {_reason(error, hidden)}{self._pools.problem}", errno=_errno(error)) from None
+            answer = HttpResponse(response, shown, hidden)
+            try:
+                if not response.is_success:
+                    raise await _refusal(answer)
+                encoding = answer.headers.get("content-encoding", "identity")
+                if encoding != "identity":
+                    raise HttpError(
+                        f"{shown}: the answer is in encoding {printable(encoding, '?')[:20]!r}, which was not asked for"
+                    )
+                yield answer
+            finally:
+                with anyio.CancelScope(shield=True, deadline=anyio.current_time() + 1):
+                    await answer.aclose()
 
     async def json(self, method: str, path: str, *, max_bytes: int = BODY_MAX_BYTES, **request: Any) -> Any:
         """Send a request as :meth:`stream` does, and read the answer as JSON.
@@ -352,12 +407,12 @@ class HttpClient:
         except (ValueError, RecursionError) as error:
             raise HttpError(f"{without_secrets(self.base_url + path)}: the answer is not JSON: {error}") from None
 
-    async def _send(self, request: httpx2.Request) -> httpx2.Response:
+    async def _send(self, request: httpx2.Request, pool: httpx2.AsyncHTTPTransport) -> httpx2.Response:
         """Send through the transport, because ``AsyncClient.send`` logs each whole URL at level INFO."""
         if self._client.is_closed:
             raise RuntimeError("the HTTP client is closed")
         request.extensions["trace"] = _censor_trace
-        response = await self._transport.handle_async_request(request)
+        response = await pool.handle_async_request(request)
         response.request = request
         self._client.cookies.extract_cookies(response)  # a proxy may use them to keep us on one server
         return response
