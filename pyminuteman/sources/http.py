@@ -1,6 +1,7 @@
 """VIPs from a URL: a JSON document that is polled.
 
-Requests are conditional on the ETag (RFC 9110, section 8.8). ``Retry-After`` is honoured for up to ten minutes.
+Requests are conditional on the ETag (RFC 9110, section 8.8), but only for a while: nginx makes it from a file's size and time,
+so two documents can share one. ``Retry-After`` is honoured for up to ten minutes.
 
 Needs httpx2, from the extra ``sources``.
 """
@@ -10,6 +11,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
+from hashlib import blake2b
 from random import Random
 from typing import Final
 from urllib.parse import urlsplit, urlunsplit
@@ -26,6 +28,10 @@ from pyminuteman.sources.options import SourceSpec
 _INTERVAL_SECONDS: Final = 10.0
 _DEADLINE_SECONDS: Final = 60.0
 _NOT_MODIFIED: Final = 304
+_TAG_INTERVALS: Final = 25
+"""For how many polling intervals an ETag is trusted."""
+_DOWNLOAD_SECONDS: Final = 280.0
+"""The longest time between two downloads, unless the interval is longer. A change then arrives within five minutes."""
 
 
 class HttpSource:
@@ -76,6 +82,8 @@ class _Poller:
         self._source = source
         self._client: HttpClient | None = None
         self._tag = ""
+        self._tag_expires_at = 0.0
+        self._digest = b""
         self._last: SourceState | None = None
 
     async def run(self, latest: LatestState) -> None:
@@ -115,6 +123,8 @@ class _Poller:
         source = self._source
         if self._client is None:
             self._client = await source.conversation().__aenter__()
+        if trio.current_time() >= self._tag_expires_at:
+            self._tag = ""
         headers = {"accept": "application/json"} | ({"if-none-match": self._tag} if self._tag else {})
         try:
             async with self._client.stream("GET", source._path, headers=headers) as response:  # noqa: SLF001
@@ -131,8 +141,13 @@ class _Poller:
                 ) from None
             raise
         source.status.counters["bytes"] += len(body)
-        previous = self._last.vips if self._last else ()
-        self._last = await trio.to_thread.run_sync(read_json, body, source.name, previous, abandon_on_cancel=True)
+        digest = (await trio.to_thread.run_sync(blake2b, body)).digest()
+        if digest != self._digest:
+            previous = self._last.vips if self._last else ()
+            self._last = await trio.to_thread.run_sync(read_json, body, source.name, previous, abandon_on_cancel=True)
+            self._digest = digest
+        interval = source._interval_seconds  # noqa: SLF001
+        self._tag_expires_at = trio.current_time() + min(_TAG_INTERVALS * interval, _DOWNLOAD_SECONDS - interval)
         self._tag = tag if tag.isascii() and tag.isprintable() else ""  # others cannot be sent
         return self._last
 
