@@ -26,7 +26,15 @@ import trio
 from pyminuteman._util.arguments import check_list
 from pyminuteman._util.event_loop import check_trio
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted, EtcdError, EtcdRefused, EtcdTooLarge, EtcdUnavailable
+from pyminuteman.etcd.errors import (
+    EtcdAnswerInvalid,
+    EtcdCompacted,
+    EtcdError,
+    EtcdRefused,
+    EtcdTooLarge,
+    EtcdUnavailable,
+    GatewayUnusable,
+)
 from pyminuteman.etcd.messages import (
     TOKEN_REFUSALS,
     UNAUTHENTICATED,
@@ -268,6 +276,7 @@ class EtcdClient:
 
     async def _try_each(self, attempt: Attempt[T]) -> T:
         reasons: list[str] = []
+        unusable = 0
         deadline = trio.current_time() + _TIMEOUTS_PER_REQUEST * self.options.timeout_seconds
         first, count = self._current, len(self._clients)
         for at in [*range(first, count), *range(first)]:
@@ -279,9 +288,14 @@ class EtcdClient:
                 reasons.append(f"{name}: no answer in time")
             except EtcdUnavailable as error:
                 reasons.append(str(error))
+            except GatewayUnusable as error:
+                reasons.append(str(error))
+                unusable += 1
             if self._current == at and count > 1:  # otherwise another request has already failed over
                 self._current = (at + 1) % count
                 self.failovers += 1
+        if unusable == count:
+            raise EtcdAnswerInvalid("; ".join(reasons))
         raise EtcdUnavailable("; ".join(reasons))
 
     async def _authenticated(self, attempt: Attempt[T], client: HttpClient, name: str) -> T:

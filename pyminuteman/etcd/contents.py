@@ -71,6 +71,10 @@ class PrefixContents(Mapping[bytes, KeyValue]):
                 changed.add(event.key)
         return changed
 
+    def expect_read(self) -> None:
+        """Let the coming full read overrule our writes so far. It includes them, unless a restore has undone them."""
+        self._ahead.clear()
+
     def _put(self, event: Event) -> None:
         if event.item is None:
             self._items.pop(event.key, None)

@@ -58,5 +58,9 @@ class EtcdAnswerInvalid(EtcdError):
     """The response is malformed: the server is broken, or is not etcd v3."""
 
 
+class GatewayUnusable(EtcdAnswerInvalid):
+    """Internal. This member's JSON gateway is off, or refuses our certificate. Nothing was changed, and another may work."""
+
+
 class EtcdTooLarge(EtcdError):
     """The prefix exceeds the key or byte limit; nothing was loaded."""

@@ -17,7 +17,15 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias, assert_never
 
 from pyminuteman._util.strings import parse_digits
-from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted, EtcdError, EtcdRefused, EtcdUnavailable, LeaseGone
+from pyminuteman.etcd.errors import (
+    EtcdAnswerInvalid,
+    EtcdCompacted,
+    EtcdError,
+    EtcdRefused,
+    EtcdUnavailable,
+    GatewayUnusable,
+    LeaseGone,
+)
 
 Json: TypeAlias = dict[str, object]
 
@@ -32,6 +40,9 @@ _TRANSIENT: Final = frozenset({1, 4, 13, 14})
 """CANCELLED, DEADLINE_EXCEEDED, INTERNAL (the gateway lost its member), UNAVAILABLE: worth trying the next member."""
 _TOO_MANY: Final = "too many requests"
 """Also transient, but shares its code RESOURCE_EXHAUSTED with a full database (``api/v3rpc/rpctypes/error.go``)."""
+_COMMON_NAME: Final = "CommonName of client sending a request against gateway"
+"""The beginning of a refusal in plain text (``accessController`` in ``embed/serve.go``)."""
+_NO_SUCH_PATH: Final = 404
 _SERVER_ERROR: Final = 500
 _INT64_MAX: Final = 2**63 - 1
 
@@ -275,6 +286,10 @@ def read_token(answer: object) -> str:
 
 def read_refusal(status: int, body: str) -> EtcdError:
     """Convert an HTTP error response (400 and above) to an exception."""
+    if body.startswith(_COMMON_NAME):
+        return GatewayUnusable(
+            "with authentication, etcd's JSON gateway refuses a client certificate that has a common name; use one without a CN"
+        )
     try:
         document = json.loads(body)
     except (ValueError, RecursionError):
@@ -298,6 +313,11 @@ def _refusal(fields: Mapping[str, object], status: int) -> EtcdError:
     if not isinstance(text, str) or isinstance(code, bool) or not isinstance(code, int):
         if status >= _SERVER_ERROR:  # a proxy in between, or a member that is starting
             return EtcdUnavailable(f"it answered {status}")
+        if status == _NO_SUCH_PATH:
+            return GatewayUnusable(
+                "it answered 404, so its JSON gateway is probably off: set enable-grpc-gateway to true "
+                "(expected the v3 API of etcd 3.4 or later)"
+            )
         return EtcdAnswerInvalid(f"it answered {status}; expected the v3 API of etcd 3.4 or later")
     if code == _OUT_OF_RANGE and "compacted" in text:
         return EtcdCompacted(text)

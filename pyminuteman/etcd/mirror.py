@@ -3,8 +3,9 @@
 1. The copy is never partial: one read fills it, and it then follows the history without gaps. If changes were compacted away or
    the cluster was rebuilt, it is reread and the differences are reported as changes.
 2. A watch that is silent for ``idle_seconds`` is reopened, in case the connection is dead.
-3. The prefix is reread every ``audit_seconds`` regardless: a cluster rebuilt at the same URLs has the same id, and cannot be
-   detected once its revision passes the old one.
+3. A cluster that is restored or rebuilt at the same URLs has the same id, and its revision may have caught up. So whenever a
+   watch is reopened, a sample of the copy is compared with what etcd had at the copy's revision.
+4. A prefix that is larger than the sample is reread after an outage. Every prefix is reread every ``audit_seconds``.
 
 Errors go to the caller, which backs off and calls ``follow`` again; the copy is kept meanwhile.
 """
@@ -19,13 +20,15 @@ import trio
 
 from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.etcd.contents import PrefixContents
-from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted
+from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted, EtcdError
 from pyminuteman.etcd.messages import Header, prefix_end
 
 KEYS_MAX: Final = 1_000_000
 """Keys under one prefix."""
 BYTES_MAX: Final = 512 << 20
 """Bytes of keys and values under one prefix."""
+_SAMPLE_KEYS: Final = 100
+"""An idle mirror reads these once a minute, so they should be no more than some tens of kilobytes."""
 
 
 class PrefixMirror:
@@ -72,6 +75,7 @@ class PrefixMirror:
             is_fresh = self.contents.revision == 0 or trio.current_time() >= self._audit_at
             if is_fresh:
                 await self._read(tell)
+            watches = self.watches
             try:
                 await self._watch(tell, is_fresh=is_fresh)
             except EtcdCompacted:
@@ -81,8 +85,14 @@ class PrefixMirror:
             except EtcdAnswerInvalid:  # such as a message that is too long: it would come again
                 self._audit_at = 0.0
                 raise
+            except EtcdError:
+                is_outage = self.watches == watches  # a watch that opened may only have been cut by a proxy
+                if is_outage and len(self.contents) > _SAMPLE_KEYS:
+                    self._audit_at = 0.0
+                raise
 
     async def _read(self, notify: Callable[[set[bytes]], object]) -> None:
+        self.contents.expect_read()
         items, revision, cluster_id = await self._client.read_prefix(
             self._prefix, most_keys=self._max_keys, most_bytes=self._max_bytes
         )
@@ -108,7 +118,7 @@ class PrefixMirror:
         """Follow one watch until it goes idle or a full read is due."""
         async with self._client.watch(self._prefix, self.contents.revision + 1) as (watch, first_message):
             self.watches += 1
-            if not is_fresh and self._is_other_history(first_message.header):
+            if not is_fresh and not await self._can_resume(first_message.header):
                 self._audit_at = 0.0
                 return
             notify(set())
@@ -123,6 +133,22 @@ class PrefixMirror:
                     message = await watch.receive()
                 if waiting.cancelled_caught:
                     return
+
+    async def _can_resume(self, header: Header) -> bool:
+        """Whether etcd's history agrees with the copy in the number of keys, the first keys and the newest key."""
+        if self._is_other_history(header):
+            return False
+        contents, prefix = self.contents, self._prefix
+        first = await self._client.range(prefix or b"\0", prefix_end(prefix), limit=_SAMPLE_KEYS, revision=contents.revision)
+        if first.count != len(contents):
+            return False
+        if any(contents.get(item.key) != item for item in first.items):
+            return False
+        if not first.more:
+            return True
+        newest = max(contents.values(), key=lambda item: item.mod_revision)
+        found = await self._client.range(newest.key, revision=contents.revision)
+        return found.items == (newest,)
 
     def _is_other_history(self, header: Header) -> bool:
         """Detect a rebuilt cluster. A lagging member looks the same, which costs one needless read."""

@@ -139,3 +139,11 @@ def _state(history: list[Event], revision: int) -> dict[bytes, KeyValue]:
             else:
                 state[event.key] = event.item
     return state
+
+
+def test_a_write_that_a_restore_has_undone_does_not_outlive_the_next_read() -> None:
+    contents = PrefixContents()
+    contents.replace([], 8, cluster_id=1)
+    contents.ahead([Event(b"a", 9, KeyValue(b"a", b"", 9))])
+    contents.expect_read()
+    assert (contents.replace([], 2, cluster_id=1), len(contents)) == ({b"a"}, 0)

@@ -17,6 +17,7 @@ from pyminuteman.etcd.errors import (
     EtcdError,
     EtcdRefused,
     EtcdUnavailable,
+    GatewayUnusable,
     LeaseGone,
 )
 from pyminuteman.etcd.messages import (
@@ -184,7 +185,8 @@ def test_a_token_is_read() -> None:
         (400, {"error": {"error": {"code": 14, "message": "no leader"}}}, EtcdAnswerInvalid),
         (503, "<html>try later</html>", EtcdUnavailable),
         (500, ["?"], EtcdUnavailable),
-        (404, "404 page not found", EtcdAnswerInvalid),
+        (404, "404 page not found", GatewayUnusable),
+        (400, "CommonName of client sending a request against gateway will be ignored", GatewayUnusable),
         (400, {"error": 3, "code": 7}, EtcdAnswerInvalid),
         (400, {"error": "text", "code": True}, EtcdAnswerInvalid),
         (400, {"error": "text"}, EtcdAnswerInvalid),
