@@ -455,3 +455,20 @@ async def test_the_account_of_the_page_reads_services(server: KubernetesServer, 
             await comes(states, {KEY: ["10.244.0.6:8080*1"]})
     finally:
         await cluster.clean()
+
+
+@pytest.mark.long
+@pytest.mark.trio
+async def test_a_server_whose_etcd_is_frozen_is_reported(real: RealCluster, server: KubernetesServer) -> None:
+    """It goes on serving watches from its cache."""
+    real.http = replace(real.http, timeout_seconds=2)
+    source = source_of(real, watch_seconds=1)
+    (etcd,) = server.etcd.members
+    async with reading(source):
+        await until_async(lambda: source.status.last_good_at and not source.status.failures)
+        etcd.pause()
+        try:
+            await until_async(lambda: source.status.failures)
+        finally:
+            etcd.resume()
+        await until_async(lambda: not source.status.failures)

@@ -55,7 +55,7 @@ class Server:
         if self.refusal or request.path != f"/apis/discovery.k8s.io/{self.api}/endpointslices":
             return await reply.send(self.refusal or 404)
         if "watch" not in query:
-            self.lists += "continue" not in query
+            self.lists += "continue" not in query and query["limit"] != "1"
             return await self._page(reply, list(map(slice_of, self.hosts)), int(query.get("continue", 0)))
         self.watched_from.append(query["resourceVersion"])
         if self.watch_refusal:
@@ -93,6 +93,7 @@ async def test_all_pages_are_listed_and_a_watch_resumes_from_the_last_event_or_b
             {"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "20"}}},
             None,
         ):
+            server.version = event["object"]["metadata"]["resourceVersion"] if event else server.version
             server.events.send_nowait(event)
             await trio.sleep(1)
         assert seen() == [[1, 2], [1, 2, 3], [2, 3]]
@@ -133,10 +134,10 @@ async def test_watches_that_end_at_once_are_failures_and_are_retried_with_back_o
 
 
 @on_virtual_clock
-async def test_a_watch_that_outlasts_its_time_is_replaced_without_a_failure(tmp_path: Path) -> None:
+async def test_a_watch_that_outlasts_its_time_causes_a_new_list_but_no_failure(tmp_path: Path) -> None:
     server = Server()
     async with watching(server, tmp_path) as (source, _):
-        await trio.sleep(300)
+        await trio.sleep(40)
         assert server.watched_from == ["7"]
-        await trio.sleep(310)
-        assert (server.watched_from, server.lists, source.status.counters["failures"]) == (["7", "7"], 1, 0)
+        await trio.sleep(50)
+        assert (server.watched_from, server.lists, source.status.counters["failures"]) == (["7", "7"], 2, 0)

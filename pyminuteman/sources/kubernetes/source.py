@@ -57,7 +57,8 @@ class KubernetesOptions:
     scheduler: str = "wlc"
     flags: ServiceFlags | None = None
     """None means ``mh-port`` with ``mh``, and no flags with other schedulers."""
-    watch_seconds: float = 300.0
+    watch_seconds: float = 40.0
+    """A stalled watch is noticed after at most twice this time, plus the timeout."""
 
 
 class KubernetesSource:

@@ -4,7 +4,11 @@
 2. A watch that ends is resumed from the last version received. Bookmarks keep that version recent when little changes.
 3. ``410 Gone`` or any other failure causes a new list, because the server's etcd may have been restored. The old objects are
    kept until that list is complete.
-4. Versions are opaque and never ordered.
+4. A watch that the server does not end in time has stalled. Anything may have happened meanwhile, so it causes a new list too.
+5. A server that has lost its etcd still serves watches from its cache. So a consistent read of one object precedes each
+   resumed watch.
+6. Versions are compared only to find a restore, and only if they are numbers. One that has gone back causes a new list. While
+   the server's cache is ahead of its etcd, no watch follows, because it would replay the changes that the restore has undone.
 
 Source: "Kubernetes API Concepts" (kubernetes.io/docs/reference/using-api/api-concepts): "Efficient detection of changes",
 "Watch bookmarks", "Retrieving large results sets in chunks", "Resource versions".
@@ -20,6 +24,7 @@ from typing import Final, Generic, NoReturn, TypeVar
 import trio
 
 from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError
@@ -43,6 +48,8 @@ _TIMEOUTS_PER_RESPONSE: Final = 6.0
 """Deadline of a whole response, as a multiple of the timeout."""
 _MIN_WATCH_SECONDS: Final = 1.0
 """A watch that ends this soon without an event counts as a failure, to avoid a busy loop."""
+_FROM_CACHE: Final = {"resourceVersion": "0", "fieldSelector": "metadata.name=pyminuteman-no-such-object"}
+"""An empty list with the version of the server's cache, which may ignore a limit."""
 _GONE: Final = 410
 _NOT_FOUND: Final = 404
 
@@ -55,6 +62,13 @@ class Kind(Generic[T]):
     paths: tuple[str, ...]
     query: Mapping[str, str]
     read: Read[T]
+
+
+def _is_older(version: str, other: str) -> bool:
+    number, other_number = parse_digits(version), parse_digits(other)
+    if number is None or other_number is None:
+        return False
+    return number < other_number
 
 
 class Watcher(Generic[T]):
@@ -86,6 +100,8 @@ class Watcher(Generic[T]):
         self._random = random
         self._failures = 0
         """Consecutive failures."""
+        self._watched_to = ""
+        """The last version of the last watch."""
 
     async def run(self) -> NoReturn:
         counters = self._status.counters
@@ -108,9 +124,14 @@ class Watcher(Generic[T]):
     async def _follow(self, client: HttpClient) -> NoReturn:
         while True:
             path, version = await self._list(client)
+            if _is_older(version, self._watched_to):
+                await self._check_cache(client, path)
+            self._watched_to = version
             begun = trio.current_time()
             while version:
                 version = await self._watch(client, path, version)
+                if version and await self._has_gone_back(client, path, version):
+                    break
             self._status.counters["expired"] += 1
             if trio.current_time() - begun < _MIN_WATCH_SECONDS:
                 raise SourceError(f"{self._kind.what}: the list's resource version has already expired (410 Gone)")
@@ -144,6 +165,16 @@ class Watcher(Generic[T]):
         self._on_update(updates, True)
         return page.version
 
+    async def _has_gone_back(self, client: HttpClient, path: str, version: str) -> bool:
+        """Whether the cluster is now at an older version. This fails if the server cannot read its etcd."""
+        page = await self._page(client, path, {"limit": "1"})
+        return _is_older(page.version, version)
+
+    async def _check_cache(self, client: HttpClient, path: str) -> None:
+        cached = await self._page(client, path, _FROM_CACHE)
+        if await self._has_gone_back(client, path, cached.version):
+            raise SourceError(f"{self._kind.what}: the API server's cache dates from before a restore of its etcd; restart it")
+
     async def _page(self, client: HttpClient, path: str, query: Mapping[str, str]) -> Page[T]:
         wait = _TIMEOUTS_PER_RESPONSE * client.options.timeout_seconds
         with trio.move_on_after(wait):
@@ -157,7 +188,7 @@ class Watcher(Generic[T]):
     # -- watches --
 
     async def _watch(self, client: HttpClient, path: str, version: str) -> str:
-        """Report changes until the watch ends. Return the version to resume from; empty if it has expired."""
+        """Report changes until the watch ends. Return the version to resume from; empty if a new list is needed."""
         wait, lasts = client.options.timeout_seconds, self._watch_seconds * self._random.uniform(1.0, 2.0)
         query = {**self._kind.query, "watch": "true", "resourceVersion": version, "allowWatchBookmarks": "true"}
         query["timeoutSeconds"] = str(max(1, int(lasts)))
@@ -184,6 +215,8 @@ class Watcher(Generic[T]):
                 # The stream broke, but the server may be fine: the next watch will show.
         if not has_begun:
             raise SourceError(f"{self._kind.what}: the watch did not begin within {wait:g} s")
+        if watchdog.cancelled_caught:
+            return ""
         if version == first and trio.current_time() - begun < min(_MIN_WATCH_SECONDS, lasts / 2):
             raise SourceError(f"{self._kind.what}: the watch ended at once")
         return version
@@ -195,7 +228,7 @@ class Watcher(Generic[T]):
             for line in lines:
                 event = read_event(line, self._kind.read)
                 updates |= event.updates
-                version = event.version
+                version = self._watched_to = event.version
                 self._status.counters["events" if event.updates else "bookmarks"] += 1
         finally:
             if updates:
