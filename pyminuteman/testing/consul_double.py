@@ -183,6 +183,10 @@ class ConsulDouble:
             await self._send(reply, status, text.encode())
         elif not self.has_leader and "stale" not in query:
             await self._send(reply, 500, b"No cluster leader")
+        elif "node-meta" in query:  # no node has any, but the index is still that of the whole table
+            with self._as_seen_by(query):
+                headers = {"x-consul-index": str(self._index)} if self.sends_index else {}
+            await self._send(reply, 200, b"{}" if parts.path == "/v1/catalog/services" else b"[]", headers)
         elif parts.path == "/v1/catalog/services":
             await self._block(_CATALOG, query)
             with self._as_seen_by(query):

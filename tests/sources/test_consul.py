@@ -81,7 +81,10 @@ async def test_mapped_services_need_neither_tags_nor_the_catalog(consul: ConsulD
     services = {"a/b ü": "tcp://11.0.0.1:80", "none": {"listen": "tcp://11.0.0.2:80", "scheduler": "rr"}}
     async with source_of(consul, services=services, tags=False, datacenter="east").states() as states:
         assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*1"], "tcp://11.0.0.2:80": []}
-    assert {path for path, _ in consul.requests} == {"/v1/health/service/a/b ü", "/v1/health/service/none"}
+    assert {path for path, query in consul.requests if "node-meta" not in query} == {
+        "/v1/health/service/a/b ü",
+        "/v1/health/service/none",
+    }
     assert all(query["dc"] == "east" for _, query in consul.requests)
 
 
@@ -234,7 +237,7 @@ async def test_there_is_no_state_before_all_could_be_read(consul: ConsulDouble) 
     source = source_of(consul)
     async with source.states() as states:
         assert set(await following(states)) == {"tcp://11.0.0.1:80", "tcp://11.0.0.2:80"}
-    assert source.status.counters["failures"] == 5
+    assert source.status.counters["failures"] == 4, "the fifth refusal was that of the audit's first request"
 
 
 @pytest.mark.trio
@@ -244,7 +247,7 @@ async def test_an_answer_that_breaks_off_is_no_answer(consul: ConsulDouble) -> N
     source = source_of(consul)
     async with source.states() as states:
         assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*1"]}
-    assert source.status.counters["failures"] == 3
+    assert source.status.counters["failures"] == 2, "the third answer was that to the audit's first request"
 
 
 @pytest.mark.trio

@@ -13,6 +13,7 @@ import trio
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.testing.consul_double import ConsulDouble
+from tests.controller.virtual_cluster import open_cluster
 from tests.sources.unix_server import UnixServer, collecting, gaps, serving, weights
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
@@ -156,3 +157,47 @@ async def test_every_query_has_the_datacenter_and_the_consistency(tmp_path: Path
     async with watching(tmp_path, datacenter="west", consistency=consistency) as watch:
         for _, query in watch.consul.requests:
             assert (query["dc"], query.keys() & {"stale", "consistent"}) == ("west", {consistency} - {"default"})
+
+
+@pytest.mark.parametrize("keep_critical", [False, True])
+@pytest.mark.parametrize("check", ["service:web", "_node_maintenance", "serfHealth"])
+@on_virtual_clock
+async def test_a_node_takes_critical_instances_out_unless_only_their_agents_are_silent(
+    tmp_path: Path, check: str, keep_critical: bool
+) -> None:
+    consul = ConsulDouble()
+    *failing, _ = [consul.register("web", f"10.0.0.{host}", 80, tags=WEB) for host in (11, 12, 13)]
+    async with serving(consul._answer, tmp_path) as server, open_cluster() as cluster:
+        node = await cluster.start(
+            ConsulSource("http://consul.invalid", ConsulOptions(keep_critical=keep_critical), server.http)
+        )
+        await trio.sleep(5)
+        for instance in failing:
+            consul._rows["web"][instance]["Checks"] = [{"CheckID": check, "Status": "critical"}]
+        consul.stir()
+        for seconds in (2, 35):
+            await trio.sleep(seconds)
+            used = {host for host, weight in node.kernel.weights().items() if weight}
+            assert used == ({11, 12, 13} if check == "serfHealth" else {13})
+
+
+@pytest.mark.parametrize(("keep_critical", "left"), [(False, {}), (True, {ONE: 0})])
+@on_virtual_clock
+async def test_a_halted_instance_stays_only_if_critical_ones_are_kept(tmp_path: Path, keep_critical: bool, left: dict) -> None:
+    consul = ConsulDouble()
+    consul.register("web", ONE, tags=WEB, status="critical")
+    async with serving(consul._answer, tmp_path) as server:
+        source = ConsulSource("http://consul.invalid", ConsulOptions(keep_critical=keep_critical), server.http)
+        source.lists_halted = True
+        async with collecting(source) as states:
+            await trio.sleep(31)
+            assert (weights(states[0]), weights(states[-1])) == ({ONE: 0}, left)
+
+
+@on_virtual_clock
+async def test_a_change_elsewhere_costs_one_reading_and_abandons_no_query(tmp_path: Path) -> None:
+    async with watching(tmp_path) as (consul, server, _, _):
+        server.requests.clear()
+        consul.register("other", THREE)
+        await trio.sleep(200)
+        assert (len(server.asked("/web")), consul.waiting) == (1, 3)

@@ -130,6 +130,8 @@ class SourceRunner:
                     await trio.sleep(_REOPEN_SECONDS)
 
     async def _read(self) -> None:
+        if hasattr(self.source, "lists_halted"):  # the guard against large losses needs to know of such backends
+            self.source.lists_halted = True
         async with self.source.states() as states:
             async for state in states:
                 if self.is_file:

@@ -20,6 +20,8 @@ from pyminuteman.vips.model import WEIGHT_MAX
 
 _INDEX_MAX: Final = 2**64 - 1
 _SIDECAR: Final = "connect-proxy"
+_AGENT_CHECK: Final = "serfHealth"
+"""It fails when an agent is silent, which proves nothing about the services on its node."""
 _ORDER: Final = {"passing": 0, "warning": 1, "critical": 2}
 
 
@@ -33,6 +35,7 @@ class Instance:
         weight: Consul's weight for its check state; 0 if critical.
         agent: Its node's IP address; empty if the node has none.
         tags: Its ``minuteman.`` tags, without the prefix.
+        is_halted: Whether it becomes a halted backend.
     """
 
     where: str
@@ -41,6 +44,7 @@ class Instance:
     weight: int
     agent: str
     tags: frozenset[str]
+    is_halted: bool = False
 
 
 def next_index(asked: int, answered: str | None) -> int:
@@ -125,6 +129,17 @@ def read_failing(answer: object, worst: str = "passing") -> frozenset[str]:
         for row in _list(answer, "the answer")
         if _worst(_checks(_object(row, "an instance"))) > _ORDER[worst]
     )
+
+
+def read_halted(answer: object) -> frozenset[str]:
+    """Return the ``where`` of each instance that is known to be out of service. Maintenance is a critical check too."""
+    halted: set[str] = set()
+    for row in _list(answer, "the answer"):
+        fields = _object(row, "an instance")
+        checks = [check for check in _checks(fields) if _object(check, "a check").get("CheckID") != _AGENT_CHECK]
+        if _worst(checks) == _ORDER["critical"]:
+            halted.add(_where(fields))
+    return frozenset(halted)
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ from pyminuteman.sources.tags import (
 )
 from pyminuteman.sources.tags import is_claimed as is_claimed
 from pyminuteman.vips.health_check import without_secrets
-from pyminuteman.vips.model import VIP, InvalidVIPError, VIPKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey
 
 
 def assemble(
@@ -256,6 +256,7 @@ def _with_backends(
 ) -> VIP:
     rows: list[tuple[str, Mapping[str, object]]] = []
     taken: set[tuple[str, int]] = set()
+    halted: set[BackendKey] = set()
     # If an endpoint is registered twice, prefer the healthy entry: a stale entry's check fails forever.
     for instance in sorted(backends, key=lambda instance: Verdict.of(instance.weight > 0) is not Verdict.GOOD):
         if (instance.address, instance.port) in taken:
@@ -264,9 +265,15 @@ def _with_backends(
             )
             continue
         taken.add((instance.address, instance.port))
+        if instance.is_halted:
+            with suppress(InvalidVIPError):  # its row is reported
+                halted.add(Backend(instance.address, instance.port).key)
         row: dict[str, object] = {"address": instance.address, "port": instance.port, "weight": instance.weight}
         row |= {
             name: value or True for name, _, value in (tag.partition("=") for tag in sorted(instance.tags)) if name == _BACKUP
         }
         rows.append((instance.where, {**row, "agent": instance.agent} if with_agents and instance.agent else row))
-    return parse_vip_with(document, rows, problems)
+    vip = parse_vip_with(document, rows, problems)
+    if not halted:
+        return vip
+    return vip.with_backends(replace(backend, is_halted=backend.key in halted) for backend in vip.backends)

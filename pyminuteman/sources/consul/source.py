@@ -8,6 +8,8 @@
 4. Unchanged responses are not parsed: Consul also answers when only other services have changed.
 5. Any server may answer (``stale``), so no leader is needed. A response older than an earlier one is discarded, and the leader
    is queried instead.
+6. The answers of a server without a leader are used, but the source counts as failing.
+7. A query that has missed a change is found within a minute (:mod:`pyminuteman.sources.consul.audit`).
 
 Needs httpx2, from the extra ``sources``.
 """
@@ -17,6 +19,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
 from random import Random
 from typing import Final, NoReturn
 from urllib.parse import quote
@@ -27,7 +31,16 @@ from pyminuteman.http_client import HttpClient, HttpOptions, without_secrets
 from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, Source, SourceProblem, SourceState, SourceStatus, feeding
-from pyminuteman.sources.consul.answers import VisibleInstances, is_sidecar, read_catalog, read_failing, read_instances
+from pyminuteman.sources.consul.answers import (
+    VisibleInstances,
+    is_sidecar,
+    read_catalog,
+    read_failing,
+    read_halted,
+    read_instances,
+)
+from pyminuteman.sources.consul.audit import audit
+from pyminuteman.sources.consul.halted import HaltedInstances
 from pyminuteman.sources.consul.options import CONSISTENCIES, WAIT_MAX_SECONDS, ConsulOptions
 from pyminuteman.sources.consul.queries import Queries, Query
 from pyminuteman.sources.consul.services import assemble
@@ -70,6 +83,8 @@ class ConsulSource:
         self._http = http
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._backoff = backoff
+        self.lists_halted = False
+        """Internal. A node sets it: see :mod:`pyminuteman.sources.consul.halted`."""
         self.name_context = ThisHost()
         self._memory = _Memory(HostAddresses(deadline_seconds=3, interpret=self.name_context.replace_own))
         self.status = SourceStatus(
@@ -86,7 +101,8 @@ class ConsulSource:
         """
         async with HttpClient(self._base_url, self._http) as client:
             queries = Queries(client, self.options, self.status, self._random, self._backoff)
-            async with feeding(_Run(self.options, self.status, queries, self._memory).run) as states:
+            run = _Run(self.options, self.status, queries, self._memory, lists_halted=self.lists_halted)
+            async with feeding(partial(run.run, client.options.token_file)) as states:
                 yield states
 
 
@@ -130,7 +146,11 @@ class _Memory:
 class _Run:
     """The tasks and state of one ``states()`` context."""
 
-    def __init__(self, options: ConsulOptions, status: SourceStatus, queries: Queries, memory: _Memory) -> None:
+    def __init__(
+        self, options: ConsulOptions, status: SourceStatus, queries: Queries, memory: _Memory, *, lists_halted: bool
+    ) -> None:
+        self._lists_halted = lists_halted
+        self._halted = HaltedInstances()
         self._options = options
         self._documents = options.documents()
         self._status = status
@@ -150,8 +170,9 @@ class _Run:
         self._has_catalog = not options.tags
         self._is_complete = False
 
-    async def run(self, latest: LatestState) -> None:
+    async def run(self, token_file: Path | None, latest: LatestState) -> None:
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(audit, self._queries, token_file, self._wake)
             self._update_watches(nursery)
             if self._options.tags:
                 nursery.start_soon(self._follow_catalog, nursery)
@@ -187,6 +208,8 @@ class _Run:
             path, wait = f"/v1/health/service/{quote(name, safe='')}", self._options.wait_seconds
             if what in self._partial:  # include failing instances, or they would look hidden
                 return Query(path, min(wait, _PARTIAL_WAIT_SECONDS))
+            if self._lists_halted:
+                return Query(path, wait)
             # The first query is unfiltered, to recognise a sidecar even if none of its instances passes.
             return Query(path, wait, {"passing": "true"} if worst == "passing" and name in self._read else {})
 
@@ -199,7 +222,9 @@ class _Run:
                 return True
             was_partial = what in self._partial
             failing = read_failing(answer, worst)
-            instances = [instance for instance in instances if instance.where not in failing]
+            halted = read_halted(answer) if self._lists_halted else frozenset()
+            instances = [replace(instance, is_halted=True) if instance.where in halted else instance for instance in instances]
+            instances = [instance for instance in instances if instance.is_halted or instance.where not in failing]
             problems = [instance for instance in problems if instance.where not in failing]
             before = self._memory.seen.get(name, VisibleInstances())
             if is_whole is None and (not before.is_whole or before.misses(instances)):
@@ -262,13 +287,15 @@ class _Run:
 
     async def _build(self, latest: LatestState) -> NoReturn:
         while True:
-            await self._wakeup.wait()
+            with trio.move_on_at(self._halted.due):
+                await self._wakeup.wait()
+            self._is_changed |= trio.current_time() >= self._halted.due
             self._wakeup = trio.Event()
             # A service that appears later and cannot be read does not block the others.
             self._is_complete |= self._has_catalog and self._watched.keys() <= self._read
             if self._is_complete and self._is_changed:
                 self._is_changed = False
-                names = (name for seen in self._memory.seen.values() for name in seen.names)
+                names = (name for seen in self._listed().values() for name in seen.names)
                 self._memory.last = self._state(await self._memory.host_names.look_up(names))
                 self._status.counters["states"] += latest.put(self._memory.last)
             reasons = [*(f"{what}: {self._partial[what]}" for what in sorted(self._lost)), *self._queries.failing.values()]
@@ -278,10 +305,15 @@ class _Run:
                 self._status.good(trio.current_time())
             await trio.sleep(self._options.settle_seconds)
 
+    def _listed(self) -> dict[str, VisibleInstances]:
+        if self._options.keep_critical:
+            return self._memory.seen
+        return self._halted.prune(self._memory.seen, trio.current_time())
+
     def _state(self, addresses: dict[str, str]) -> SourceState:
         seen = {
             name: seen.at({host: addresses.get(host) for host in seen.names})
-            for name, seen in self._memory.seen.items()
+            for name, seen in self._listed().items()
             if name in self._read
         }
         state = assemble(
