@@ -1,7 +1,7 @@
 """VIPs of the containers of one engine: Docker's, or Podman's, which speaks the same API (docs/sources/docker.md).
 
 1. The event stream opens before containers are listed, so no change is missed. Both are redone when the stream breaks or stays
-   silent for too long. Nothing is polled.
+   silent for too long. A proxy may stall the stream of a remote engine, so its list is also compared after a silent minute.
 2. The first state waits until every claiming container was inspected; a failed inspection blocks no others.
 3. A stop event is published at once, without an inspection.
 4. While the engine is down its last state is kept, and its ports stay forwarded (``own_ports``). A stopped engine is not
@@ -60,6 +60,7 @@ from pyminuteman.sources.docker.containers import (
 )
 from pyminuteman.sources.docker.listening import Listening, without
 from pyminuteman.sources.docker.local_names import LocalNames
+from pyminuteman.sources.docker.outline import outline_of
 from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.sources.docker.pid_file import PidFile
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
@@ -90,6 +91,8 @@ _LISTEN_SECONDS: Final = 0.1
 """Interval between startup probes."""
 _ACCEPT: Final = {"accept": "application/x-ndjson, application/json"}
 """Since API 1.52 the engine also offers other event framings."""
+_LOCAL_URL: Final = "http://docker"
+_AUDIT_SECONDS: Final = 60.0
 _HOSTS_SECONDS: Final = 30.0
 _GATEWAY_BRIDGE: Final = "docker_gwbridge"
 _NOT_FOUND: Final = 404
@@ -109,7 +112,7 @@ class DockerOptions:
         silence_seconds: Reopen the stream and list again after this long without an event.
     """
 
-    url: str = field(default="http://docker", repr=False)
+    url: str = field(default=_LOCAL_URL, repr=False)
     http: HttpOptions = field(default_factory=lambda: HttpOptions(unix_socket=Path(SOCKET)))
     hosts: tuple[str, ...] = ()
     only_here: bool = False
@@ -183,7 +186,7 @@ def from_spec(spec: SourceSpec) -> Source:
         hosts.append(parsed)
     url, path = place, place.removeprefix("unix:")
     if path.startswith("/"):  # or ///, as in URLs
-        url, http = "http://docker", replace(http, unix_socket=Path("/" + path.lstrip("/")))
+        url, http = _LOCAL_URL, replace(http, unix_socket=Path("/" + path.lstrip("/")))
     elif not place.startswith(("http://", "https://")):
         raise spec.fail("place", f"{hide_secrets(place)!r:.60} is neither unix:/PATH nor https://HOST:PORT")
     here = spec.choice("clients", ("everywhere", "here")) == "here"
@@ -245,6 +248,9 @@ class _Session:
         """The signals that :meth:`_outlive` waits for."""
         self._changed = trio.Event()
         self._is_read = False
+        self._audit_at = 0.0
+        self._has_news = False
+        """Whether an event has changed a container."""
         self._inspecting: set[str] = set()
         self._again: set[str] = set()
         """Containers that had an event while being inspected."""
@@ -309,6 +315,7 @@ class _Session:
         lines = LineSplitter(EVENT_MAX_BYTES)
         async for chunk in response.chunks():
             watchdog.deadline = trio.current_time() + self._options.silence_seconds
+            self._audit_at = trio.current_time() + _AUDIT_SECONDS
             try:
                 complete = lines.feed(chunk)
             except MinutemanError as error:
@@ -322,6 +329,7 @@ class _Session:
                 if self._source.local_names is not None:
                     self._source.local_names.apply(event)
                 is_changed, needs_inspection = self._memory.containers.apply(event)
+                self._has_news |= is_changed or needs_inspection
                 if is_changed:
                     self._changed.set()
                     self._time_signals(nursery)
@@ -364,6 +372,21 @@ class _Session:
         self._memory.published = replace(self._memory.published, own_ports=())  # the engine forwards them again
         self._mark_healthy()
         self._changed.set()
+        is_remote = self._options.http.unix_socket is None or self._options.url != _LOCAL_URL
+        if is_remote:
+            nursery.start_soon(self._do, partial(self._audit, outline_of(answer), nursery), nursery)
+
+    async def _audit(self, first: Mapping[str, object], nursery: trio.Nursery) -> None:
+        """End the session after a silent minute, unless nothing has changed since its first list."""
+        while True:
+            self._audit_at = trio.current_time() + _AUDIT_SECONDS
+            while trio.current_time() < self._audit_at:  # noqa: ASYNC110 - events move this deadline
+                await trio.sleep_until(self._audit_at)
+            if self._has_news:  # a missed event may have undone it, and the lists would then be equal
+                break
+            if outline_of(await self._json(f"{self._prefix}/containers/json", {"all": "true"})) != first:
+                break
+        nursery.cancel_scope.cancel()
 
     async def _read_info(self) -> None:
         """Ask until the engine has said whether it is rootless and has ``live-restore``."""
