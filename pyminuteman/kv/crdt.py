@@ -28,6 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Final, NamedTuple, assert_never
 
 from pyminuteman.kv.errors import InvalidOperationError
@@ -79,10 +80,19 @@ class State:
     context: Context = EMPTY
     changed_at: int = 0
 
+    def removed_by(self, other: State) -> list[Dot]:
+        """Our dots that the other state has seen and no longer has."""
+        if other.context.dot_count() < len(self.dots):  # a delta has seen few dots, however large the value is
+            seen = filter(self.dots.__contains__, other.context.dots())
+        else:
+            seen = filter(other.context.has, self.dots)
+        return [dot for dot in seen if dot not in other.dots]
+
     def join(self, other: State) -> State:
-        mine, theirs = self.dots, other.dots
-        dots = {dot: item for dot, item in mine.items() if dot in theirs or not other.context.has(dot)}
-        for dot, item in theirs.items():
+        dots = dict(self.dots)
+        for dot in self.removed_by(other):
+            del dots[dot]
+        for dot, item in other.dots.items():
             present = dots.get(dot)
             if present is None:
                 if not self.context.has(dot):
@@ -97,25 +107,25 @@ def read(kind: Kind, state: State) -> SharedValue | None:
     if not state.dots:
         return None
     if kind is not Kind.MAP:
-        return _read(kind, state.dots.items())
-    fields: dict[SharedKey, list[tuple[Dot, Item]]] = {}
+        return _read(kind, state.dots)
+    fields: dict[SharedKey, dict[Dot, Item]] = {}
     for dot, item in state.dots.items():
         if item.field is not None:  # guaranteed by the codec
-            fields.setdefault(item.field, []).append((dot, item))
+            fields.setdefault(item.field, {})[dot] = item
     return {field: _read(field.kind, fields[field]) for field in sorted(fields)}
 
 
-def _read(kind: Kind, dots: Iterable[tuple[Dot, Item]]) -> SharedValue:
+def _read(kind: Kind, dots: Mapping[Dot, Item]) -> SharedValue:
     match kind:
         case Kind.REGISTER:
-            newest = max(dots, key=lambda pair: (pair[1].time, pair[0]))[1].value
+            newest = max(dots.items(), key=lambda pair: (pair[1].time, pair[0]))[1].value
             return newest if isinstance(newest, bytes) else b""
         case Kind.COUNTER:
-            return sum(item.value for _, item in dots if isinstance(item.value, int))
+            return sum(item.value for item in dots.values() if isinstance(item.value, int))
         case Kind.FLAG:
             return True
         case _:
-            return frozenset(item.value for _, item in dots if isinstance(item.value, bytes))
+            return frozenset(map(itemgetter(1), dots.values()))  # the values, without a loop in Python
 
 
 @dataclass(slots=True)
@@ -127,9 +137,17 @@ class _Writer:
     floor: int
     now: float
 
-    def write(self, item: Item, removes: Callable[[Dot, Item], bool]) -> State:
+    def matching(self, matches: Callable[[Dot, Item], bool]) -> list[Dot]:
+        return [dot for dot, item in self.state.dots.items() if matches(dot, item)]
+
+    def holding(self, element: Item) -> list[Dot]:
+        if element not in self.state.dots.values():  # the usual case, and much faster to find out
+            return []
+        return self.matching(lambda _, item: item == element)
+
+    def write(self, item: Item, replaced: Iterable[Dot]) -> State:
         seen = self.state.context.get(self.actor)
-        removed = self.remove(removes).context
+        removed = Context.of(replaced)
         if seen is None:
             # This actor's first dot here. Numbers up to the floor belonged to values that are gone, so marking them seen is
             # safe and avoids a gap.
@@ -142,8 +160,7 @@ class _Writer:
         assert not self.state.context.has(dot), "an actor never reuses a number"
         return State({dot: item}, context, int(self.now))
 
-    def remove(self, removes: Callable[[Dot, Item], bool]) -> State:
-        dots = (dot for dot, item in self.state.dots.items() if removes(dot, item))
+    def remove(self, dots: Iterable[Dot]) -> State:
         return State({}, Context.of(dots), int(self.now))
 
     def apply(self, operation: Operation, where: SharedKey | None = None) -> State:  # noqa: PLR0911 - a table
@@ -154,7 +171,7 @@ class _Writer:
             case Assign():
                 times = (item.time for item in self.state.dots.values() if item.field == where)
                 time = max(int(self.now * 1000), 1 + max(times, default=0))
-                return self.write(Item(where, operation.value, time), lambda _, item: item.field == where)
+                return self.write(Item(where, operation.value, time), self.matching(lambda _, item: item.field == where))
             case Add():
                 mine = [
                     item.value
@@ -166,19 +183,20 @@ class _Writer:
                     raise InvalidOperationError(
                         f"each node's share of a counter must stay between -{SUM_MAX} and {SUM_MAX}, not {total}"
                     )
-                return self.write(Item(where, total), lambda dot, item: dot.actor == self.actor and item.field == where)
+                replaced = self.matching(lambda dot, item: dot.actor == self.actor and item.field == where)
+                return self.write(Item(where, total), replaced)
             case Enable():
-                return self.write(Item(where, None), lambda _, item: item.field == where)
+                return self.write(Item(where, None), self.matching(lambda _, item: item.field == where))
             case AddElement():
                 new = Item(where, operation.element)
-                return self.write(new, lambda _, item: item == new)
+                return self.write(new, self.holding(new))
             case RemoveElement():
                 old = Item(where, operation.element)
-                return self.remove(lambda _, item: item == old)
+                return self.remove(self.holding(old))
             case Disable():
-                return self.remove(lambda _, item: item.field == where)
+                return self.remove(self.matching(lambda _, item: item.field == where))
             case Remove():
-                return self.remove(lambda _, item: where is None or item.field == where)
+                return self.remove(self.matching(lambda _, item: where is None or item.field == where))
             case _:
                 assert_never(operation)
 

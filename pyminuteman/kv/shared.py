@@ -19,11 +19,13 @@ from pyminuteman.kv.errors import TooManyKeys, ValueTooLarge
 from pyminuteman.kv.hashes import BucketHashes, bucket_of, hash_of
 from pyminuteman.kv.messages import SharedRow, SharedState
 from pyminuteman.kv.operations import Operation, SharedKey, SharedValue
-from pyminuteman.kv.state_codec import pack_state
+from pyminuteman.kv.state_codec import PackedDots, pack_state, repack_state
 from pyminuteman.kv.versions import Actor
 
 CLOCK_SKEW_MAX_SECONDS: Final = 86_400
 """Changes further ahead of our wall clock are rejected. The same as the membership's default."""
+_MANY_DOTS: Final = 16
+"""A value with fewer dots is encoded anew for each change, which saves the memory of its encoding."""
 
 
 def hash_of_key(key: SharedKey) -> bytes:
@@ -35,6 +37,13 @@ class _Entry(NamedTuple):
     state: State
     hash: bytes
     size: int
+    packed_dots: PackedDots | None
+
+
+def _pack_joined(held: _Entry | None, delta: State, joined: State) -> tuple[bytes, PackedDots | None]:
+    if held is None or len(joined.dots) < _MANY_DOTS:
+        return pack_state(joined), None
+    return repack_state(joined, held.packed_dots, [*held.state.removed_by(delta), *delta.dots])
 
 
 class SharedTable:
@@ -126,10 +135,10 @@ class SharedTable:
                 f"which are remembered for {self._tombstone_seconds:g} s)"
             )
         after = before.join(delta)
-        packed = pack_state(after)
+        packed, packed_dots = _pack_joined(held, delta, after)
         if len(packed) > self._value_max and after.dots:  # removal is always allowed
             raise ValueTooLarge(f"{key} would take {len(packed)} bytes including its metadata; the limit is {self._value_max}")
-        self._put(key, after, packed)
+        self._put(key, after, packed, packed_dots)
         return SharedState(key, delta)
 
     def receive(self, key: SharedKey, theirs: State, now: float) -> bool:
@@ -149,11 +158,11 @@ class SharedTable:
             after = held.state.join(theirs)
             if after == held.state:
                 return True
-        packed = pack_state(after)
+        packed, packed_dots = _pack_joined(held, theirs, after)
         if len(packed) > 2 * self._value_max:  # so that two concurrent writes at the limit still converge
             self.refused += 1
             return False
-        self._put(key, after, packed)
+        self._put(key, after, packed, packed_dots)
         return True
 
     def restore(self, key: SharedKey, state: State) -> None:
@@ -188,7 +197,7 @@ class SharedTable:
     def _ended(self, state: State, now: float) -> bool:
         return now >= state.changed_at + self._tombstone_seconds
 
-    def _put(self, key: SharedKey, state: State, packed: bytes) -> None:
+    def _put(self, key: SharedKey, state: State, packed: bytes, packed_dots: PackedDots | None = None) -> None:
         hashed = hash_of_key(key)
         bucket = bucket_of(hashed)
         held = self._held.get(key)
@@ -198,7 +207,7 @@ class SharedTable:
         else:
             self.hashes.toggle(bucket, held.hash)
         # Hash the key too, or two equal values in one bucket would cancel out.
-        self._held[key] = _Entry(state, hash_of(hashed + packed), len(packed))
+        self._held[key] = _Entry(state, hash_of(hashed + packed), len(packed), packed_dots)
         self.hashes.toggle(bucket, self._held[key].hash)
         if state.dots:
             self._tombstones.pop(key, None)

@@ -12,7 +12,11 @@ skipped, so they must stay out of the hashes, or nodes of different versions wou
 
 from __future__ import annotations
 
-from typing import Any, Final
+from bisect import bisect_left
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+import msgpack
 
 from pyminuteman._util.packing import packb, read_integer, read_list
 from pyminuteman.addresses import NodeId
@@ -24,6 +28,8 @@ _NUMBER_MAX: Final = 1 << 62
 """Largest dot number: never reached by counting, and its successor still fits."""
 _DOT_FIELDS: Final = 6
 _LIST_MAX: Final = 65_536
+_ROW_BYTES: Final = 256
+"""The first size of the buffer for one dot. It grows if needed."""
 _KINDS: Final = {int(kind): kind for kind in Kind}
 
 
@@ -41,6 +47,33 @@ def encode_state(state: State) -> list[Any]:
 def pack_state(state: State) -> bytes:
     """Encode a state as canonical bytes."""
     return packb(encode_state(state))
+
+
+class PackedDots(NamedTuple):
+    """A state's sorted actors and dots, and the bytes of each dot, so that a change encodes only the dots that it touches."""
+
+    actors: list[Actor]
+    dots: list[Dot]
+    rows: list[bytes]
+
+
+def repack_state(state: State, before: PackedDots | None, touched: Iterable[Dot]) -> tuple[bytes, PackedDots]:
+    """Like :func:`pack_state`, given the encoding of a state that differs at most in the ``touched`` dots."""
+    actors = sorted(state.context)
+    if before is None or before.actors != actors:  # every row holds the index of its actor
+        before, touched = PackedDots(actors, [], []), state.dots
+    dots, rows = before.dots.copy(), before.rows.copy()  # the change may still be refused
+    packer = msgpack.Packer(buf_size=_ROW_BYTES)
+    for dot in sorted(touched):
+        at = bisect_left(dots, dot)
+        if dots[at : at + 1] == [dot]:
+            del dots[at], rows[at]
+        if dot in state.dots:
+            dots.insert(at, dot)
+            rows.insert(at, packer.pack(_dot(bisect_left(actors, dot.actor), dot.number, state.dots[dot])))
+    # In MessagePack, an array is a header with its length, and then its elements. The dots are the state's last array.
+    head = pack_state(State({}, state.context, state.changed_at)).removesuffix(packer.pack_array_header(0))
+    return head + packer.pack_array_header(len(rows)) + b"".join(rows), PackedDots(actors, dots, rows)
 
 
 def _seen(seen: Seen) -> list[int]:

@@ -84,6 +84,14 @@ class Context(Mapping[Actor, Seen]):
         seen = self._seen.get(dot.actor)
         return seen is not None and dot.number in seen
 
+    def dot_count(self) -> int:
+        return sum(seen.upto + len(seen.above) for seen in self._seen.values())
+
+    def dots(self) -> Iterator[Dot]:
+        for actor, seen in self._seen.items():
+            for number in (*range(1, seen.upto + 1), *seen.above):
+                yield Dot(actor, number)
+
     def join(self, other: Context) -> Context:
         joined = dict(self._seen)
         for actor, seen in other._seen.items():

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyminuteman.kv import state_codec
 from pyminuteman.kv.crdt import Item, State
 from pyminuteman.kv.errors import TooManyKeys, ValueTooLarge
 from pyminuteman.kv.messages import BUCKETS, SharedState
@@ -253,3 +256,37 @@ def test_a_register_and_a_counter_read_what_they_hold() -> None:
     one.update(SharedKey.register("r"), [Assign(b"x")], NOW)
     one.update(SharedKey.counter("c"), [Add(3)], NOW)
     assert list(one.values("").items()) == [(SharedKey.register("r"), b"x"), (SharedKey.counter("c"), 3)]
+
+
+def test_a_change_of_a_large_set_handles_only_its_own_dots() -> None:
+    writer, reader = table(1), table(2)
+    for number in range(50):
+        tell(reader, writer.update(SET, [AddElement(b"%d" % number)], NOW))
+    with (
+        patch.object(state_codec, "_dot", wraps=state_codec._dot) as encoded,
+        patch.object(Context, "has", autospec=True, side_effect=Context.has) as looked_up,
+    ):
+        tell(reader, writer.update(SET, [AddElement(b"new")], NOW))
+    assert encoded.call_count == 2
+    assert looked_up.call_count < 10
+
+
+def test_a_large_set_has_the_hash_of_its_whole_encoding() -> None:
+    """Older nodes encode it anew each time. Deltas get lost, writes are refused, and a writer that sorts first comes late."""
+    random = Random(1)  # noqa: S311 - reproducible
+    tables = [table(number, value_max_bytes=300) for number in (3, 2, 1)]
+    refusals = 0
+    for step in range(180):
+        writer, reader = random.choice(tables[: 1 + step // 60]), random.choice(tables)
+        element = b"%d" % random.randrange(60)
+        try:
+            tell(reader, writer.update(SET, [RemoveElement(element) if step % 3 == 2 else AddElement(element)], NOW))
+        except ValueTooLarge:
+            refusals += 1
+        if step % 10 == 0:
+            tell(reader, *everything(writer))
+        for changed in (writer, reader):
+            fresh = table(4)
+            tell(fresh, *everything(changed))
+            assert changed.hashes.root == fresh.hashes.root
+    assert refusals
