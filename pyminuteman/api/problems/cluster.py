@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate
-from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
+from pyminuteman.api.problems.wording import LISTED_MAX, Found, forget_command, rest
 from pyminuteman.controller.members.isolation import GRACE_SECONDS
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import Protocol
@@ -54,7 +53,7 @@ def _how_to_forget(observation: Observation) -> str:
         return ""
     if len(names) > 1:
         return ". For each member that is gone for good, type: minuteman members forget NAME"
-    return f". If {names[0]} is gone for good, type: minuteman members forget {shlex.quote(names[0])}"
+    return f". If {names[0]} is gone for good, type: {forget_command(names[0])}"
 
 
 def _unlisted_claimants(observation: Observation) -> Found:
@@ -66,10 +65,7 @@ def _unlisted_claimants(observation: Observation) -> Found:
     reported = {str(observation.me.id), *map(str, observation.members), *(claim.node for claim in observation.orphans)}
     names = sorted(map(observation.names(), observation.claimants() - reported))
     for name in names[:LISTED_MAX]:
-        text = (
-            f"{name} is not heard, and its VIPs stay in use. "
-            f"If it is gone for good, type: minuteman members forget {shlex.quote(name)}"
-        )
+        text = f"{name} is not heard, and its VIPs stay in use. If it is gone for good, type: {forget_command(name)}"
         yield "orphaned", text
     yield from rest("orphaned", len(names), "nodes are not heard, and their VIPs stay in use")
 
@@ -136,7 +132,7 @@ def of_members(observation: Observation) -> Found:
             cause = "its host was shut down"
         text = (
             f"{name} at {member.record.endpoint} is {member.status.value}: {cause}. "
-            f"If it is gone for good, type: minuteman members forget {shlex.quote(name)}"
+            f"If it is gone for good, type: {forget_command(name)}"
         )
         yield "member", text
     yield from rest("member", len(troubled), "members do not answer; see 'minuteman members list'")

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate, counted
-from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
+from pyminuteman.api.problems.wording import LISTED_MAX, Found, forget_command, rest
 from pyminuteman.api.vip_state import is_failure, vip_state
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.health.results import Obstacle
@@ -158,7 +157,7 @@ def _why(observation: Observation, exclusion: Exclusion) -> str:
     elif exclusion.reason is Reason.EJECTED and exclusion.backend in observation.probes:
         detail = observation.probes[exclusion.backend].reason
     elif exclusion.reason is Reason.LEFT and (host := observation.nodes_by_address().get(detail)) is not None:
-        detail = f"to use its servers again, type: minuteman members forget {shlex.quote(observation.names()(host.id))}"
+        detail = f"to use its servers again, type: {forget_command(observation.names()(host.id))}"
     return f"{exclusion.reason} ({detail})" if detail else str(exclusion.reason)
 
 
@@ -264,7 +263,7 @@ def of_orphans(observation: Observation) -> Found:
         text = (
             f"{names(node)} is down, and no other node lists its backends for {abbreviate(sorted(by_node[node]))}. "
             "They stay in use while they answer. List them on another node, or remove them with: "
-            f"minuteman members forget {shlex.quote(names(node))}"
+            f"{forget_command(names(node))}"
         )
         yield "orphaned", text
     yield from rest("orphaned", len(by_node), "nodes are down, and no other node lists their backends")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
@@ -15,3 +16,9 @@ def rest(kind: str, total: int, text: str) -> Found:
     """The problem that stands for those beyond the limit."""
     if total > LISTED_MAX:
         yield kind, f"{total - LISTED_MAX:,} more {text}"
+
+
+def forget_command(name: str) -> str:
+    """The command that forgets a member, for pasting into a shell."""
+    end_of_options = ["--"] if name.startswith("-") else []
+    return shlex.join(["minuteman", "members", "forget", *end_of_options, name])
