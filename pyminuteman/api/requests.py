@@ -65,9 +65,8 @@ def _bad(message: str, hint: str = "see /v1/openapi.json") -> ApiError:
     return ApiError(400, "bad_request", message, hint)
 
 
-async def read_body(request: Request) -> Any:
-    """Parse the body as JSON."""
-    raw = await request.body()
+def parse_body(raw: bytes) -> Any:
+    """Parse a body as JSON."""
     try:
         return parse("json", raw.decode(), "")
     except UnicodeDecodeError:
@@ -77,7 +76,7 @@ async def read_body(request: Request) -> Any:
 
 
 async def _row(request: Request, keys: Collection[str]) -> Mapping[str, Any]:
-    body = await read_body(request)
+    body = parse_body(await request.body())
     try:
         return as_table(body, (), keys)
     except Invalid as error:

@@ -30,7 +30,7 @@ from pyminuteman.api.listings import Listings
 from pyminuteman.api.openapi import document
 from pyminuteman.api.process import process_exposition
 from pyminuteman.api.rendered import CachedBody
-from pyminuteman.api.requests import read_body, read_confirm, read_forget, read_mark, read_nothing, read_weight
+from pyminuteman.api.requests import parse_body, read_confirm, read_forget, read_mark, read_nothing, read_weight
 from pyminuteman.api.traffic_views import history_view
 from pyminuteman.api.views import drains_view, members_view, status_view, topology_view
 from pyminuteman.api.vip_views import legacy_vips_view
@@ -183,16 +183,7 @@ class Routes:
             names = ", ".join(self._node.pushed_sources()) or "none"
             hint = f"push sources: {names}; define one with place = 'push:' in the configuration"
             raise ApiError(404, "no_such_source", f"there is no push source {name[:100]!r}", hint)
-        body = await read_body(request)
-        try:
-            state = await trio.to_thread.run_sync(partial(parse_document, body, ""), abandon_on_cancel=True)
-        except SourceError as error:
-            raise ApiError(422, "no_vips", str(error), "see docs/sources/file.md for the document") from None
-        problems = [{"where": problem.where.removeprefix(": "), "reason": problem.reason} for problem in state.problems]
-        if problems:  # unlike a file, a client can be given the error and fix it at once
-            places = abbreviate([f"{problem['where']}: {problem['reason']}" for problem in problems], _MAX_PROBLEMS, "; ")
-            text = f"the document has {len(problems)} {'error' if len(problems) == 1 else 'errors'}: {places}"
-            raise ApiError(422, "no_vips", text, "nothing was changed; correct every error and send it again")
+        state = await trio.to_thread.run_sync(_read_push, await request.body(), abandon_on_cancel=True)
         before = self._node.last_push(name) or SourceState()
         removed = {vip.key for vip in before.vips} - {vip.key for vip in state.vips}
         changed = self._push_now(name, state)
@@ -218,6 +209,20 @@ class Routes:
             raise ApiError(409, "not_now", str(error), "nothing was changed") from None
         finally:
             self._writes += 1
+
+
+def _read_push(body: bytes) -> SourceState:
+    """Parse a pushed document, which may take seconds."""
+    try:
+        state = parse_document(parse_body(body), "")
+    except SourceError as error:
+        raise ApiError(422, "no_vips", str(error), "see docs/sources/file.md for the document") from None
+    problems = [{"where": problem.where.removeprefix(": "), "reason": problem.reason} for problem in state.problems]
+    if problems:  # unlike a file, a client can be given the error and fix it at once
+        places = abbreviate([f"{problem['where']}: {problem['reason']}" for problem in problems], _MAX_PROBLEMS, "; ")
+        text = f"the document has {len(problems)} {'error' if len(problems) == 1 else 'errors'}: {places}"
+        raise ApiError(422, "no_vips", text, "nothing was changed; correct every error and send it again")
+    return state
 
 
 def _json_renderer(view: Callable[[Observation], object]) -> Callable[[Observation], Iterator[bytes]]:

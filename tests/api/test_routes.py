@@ -286,3 +286,17 @@ async def test_an_empty_filter_does_not_match_services_without_a_vip(tmp_path: P
     async with unix_api(tmp_path, Double(observation(desired=DesiredState()))) as (client, _):
         (service,) = (await client.json("GET", "/v1/statistics?of="))["services"]
     assert (service["vip"], service["backends"]) == ("", [])
+
+
+@pytest.mark.trio
+async def test_a_push_is_parsed_outside_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    in_loop = []
+
+    def parse(*_: str) -> object:
+        in_loop.append(trio.lowlevel.in_trio_run())
+        return {}
+
+    monkeypatch.setattr("pyminuteman.api.requests.parse", parse)
+    async with unix_api(tmp_path, Double()) as (client, _):
+        await client.json("PUT", "/v1/sources/pushed", body={"vip": []})
+    assert in_loop == [False]
