@@ -5,8 +5,9 @@ Needs httpx2 and msgspec, from the extra ``client``. The blocking client is :mod
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from errno import EAGAIN, EINVAL, ENOTCONN
 from itertools import count
 from pathlib import Path
@@ -288,10 +289,13 @@ class _Hello(msgspec.Struct):
 
 def _decode(body: bytes | str, shape: type[T], path: Path) -> T:
     try:
-        return msgspec.json.decode(body, type=shape)
+        with suppress(msgspec.DecodeError):
+            return msgspec.json.decode(body, type=shape)
+        # A file name that is not UTF-8 arrives with lone surrogates. RFC 8259, 8.2 allows them, but msgspec does not.
+        return msgspec.convert(json.loads(body), shape)
     except msgspec.ValidationError as error:
         raise version_mismatch(path, str(error)) from None
-    except (msgspec.DecodeError, RecursionError):
+    except (ValueError, RecursionError):
         raise DaemonUnreachable(f"the server at {path} is not minuteman: its response is not JSON") from None
 
 

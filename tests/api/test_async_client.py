@@ -14,10 +14,12 @@ import anyio
 import pytest
 
 from pyminuteman.api import schema
-from pyminuteman.api.async_client import AsyncDaemonClient
+from pyminuteman.api.answers import dump
+from pyminuteman.api.async_client import AsyncDaemonClient, _decode
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonForbidden, DaemonRefused, DaemonUnreachable
-from tests.api.double import OTHER, TWO, WEB
+from pyminuteman.api.views import status_view
+from tests.api.double import OTHER, TWO, WEB, observation
 from tests.api.running import OK, Running, answering
 from tests.conftest import ROOT
 from tests.support.tools import USER
@@ -251,3 +253,9 @@ def test_async_client_needs_only_its_extra() -> None:
     script = f"import sys, pyminuteman.api.async_client; print(*{spared} & set(sys.modules))"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == ""
+
+
+def test_a_name_that_is_not_utf_8_does_not_spoil_the_answer() -> None:
+    name = b"caf\xe9.txt".decode(errors="surrogateescape")
+    body = dump(status_view(observation(cluster=name)))
+    assert _decode(body, schema.Status, Path("api.sock")).to_dict() == json.loads(body)
