@@ -189,3 +189,9 @@ def test_the_timeout_outlasts_the_keepalive_unless_another_program_uses_ipvs(tmp
     assert done.returncode == 0, done.stderr
     assert load_config(tmp_path / "config.toml").ipvs.tcp_timeout_seconds == seconds
     assert ("Another program uses IPVS" in done.stdout) == (seconds == 0)
+
+
+def test_an_empty_list_of_rules_reaches_the_joining_host() -> None:
+    config = read_config({"cluster": {"insecure": True}, "policy": {"rule": []}})
+    written = texts.configuration({**shared_settings(config), "cluster.insecure": True})
+    assert read_config(tomllib.loads(written)).policy.rules == ()

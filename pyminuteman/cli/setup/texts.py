@@ -32,6 +32,8 @@ _COMMENTS: Final = {
 def configuration(settings: Mapping[str, Any]) -> str:
     """A configuration file with these settings, which are by dotted key. ``source`` and ``policy.rule`` are lists of tables."""
     lists = {key: settings[key] for key in ("policy.rule", "source") if key in settings}
+    if not lists.get("policy.rule"):  # "rule = []" allows nothing, whereas leaving it out gives the default rules
+        lists.pop("policy.rule", None)
     sections: dict[str, list[str]] = {name: [] for name in _SECTIONS}
     for key, value in settings.items():
         section, _, name = key.rpartition(".")
