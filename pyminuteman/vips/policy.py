@@ -190,7 +190,7 @@ class Policy:
     """Networks in which no VIP and no backend may be. Loopback, link-local, multicast and similar addresses are always denied.
     List the hosts' own networks here if a rule's ``vip_networks`` covers them."""
     guarded_ports: frozenset[int] = setting(GUARDED_PORTS, many(whole(1, PORT_MAX), frozenset))
-    """Ports of the hosts that no backend may use, in addition to the daemon's own. Add the ports of the hosts' own services."""
+    """Ports of the hosts that no backend may use, besides the cluster's and API's. Add the ports of the hosts' own services."""
 
     def judge(self, claims: Iterable[Claim], hosts: Collection[str] = ()) -> Judgement:
         """Accept or refuse claims. They must include all claims on their places (:func:`place_of`).
