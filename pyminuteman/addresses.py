@@ -40,7 +40,7 @@ def parse_address(text: Address) -> tuple[int, bytes]:
     try:
         return family, inet_pton(family, text)
     except (OSError, ValueError, TypeError):
-        raise ValueError(f"{text!r} is not an IP address") from None
+        raise ValueError(f"{text!r:.80} is not an IP address") from None
 
 
 def _text_of(value: object, what: str, *kinds: type) -> str:
@@ -89,10 +89,10 @@ def parse_endpoint(text: str) -> tuple[str, int | None]:
     if text.startswith("["):
         address, closed, port = text[1:].partition("]")
         if not closed or (port and not port.startswith(":")):
-            raise ValueError(f"{text!r}: expected [IPV6]:PORT")
+            raise ValueError(f"{text!r:.80}: expected [IPV6]:PORT")
         port = port[1:] if port else ""
         if ":" not in address:
-            raise ValueError(f"{text!r}: only an IPv6 address goes in brackets")
+            raise ValueError(f"{text!r:.80}: only an IPv6 address goes in brackets")
         bare = text.endswith("]")
     elif text.count(":") == 1:
         address, _, port = text.partition(":")
@@ -127,7 +127,7 @@ def parse_network(text: Network) -> tuple[int, int, int]:
         raise ValueError(f"{text!r:.80}: the prefix length is a number from 0 to {bits}")
     value = int.from_bytes(packed, "big")
     if value & ((1 << (bits - prefix)) - 1):
-        raise ValueError(f"{text!r} has bits set beyond its prefix of {prefix}")
+        raise ValueError(f"{text!r:.80} has bits set beyond its prefix of {prefix}")
     return family, value >> (bits - prefix), prefix
 
 
@@ -161,7 +161,7 @@ class Endpoint(_Endpoint):
         if port is None:
             port = default_port
         if port is None:
-            raise ValueError(f"{text!r}: expected ADDRESS:PORT")
+            raise ValueError(f"{text!r:.80}: expected ADDRESS:PORT")
         return cls(address, port)
 
     @property
@@ -217,7 +217,7 @@ class HostPort(NamedTuple):
         whole = text if ":" in text or default_port is None else f"{text}:{default_port}"
         match = _NAME.fullmatch(whole.lower())
         if match is None or not 0 < int(match[2]) <= PORT_MAX:  # nothing can be sent to port 0
-            raise ValueError(f"{text!r} is not NAME:PORT")
+            raise ValueError(f"{text!r:.80} is not NAME:PORT")
         return cls(match[1], int(match[2]))
 
     def __str__(self) -> str:
@@ -264,7 +264,7 @@ class NodeId(bytes):
         try:
             return cls(bytes.fromhex(text))
         except ValueError:
-            raise ValueError(f"{text!r} is not a node id (32 hexadecimal digits)") from None
+            raise ValueError(f"{text!r:.80} is not a node id (32 hexadecimal digits)") from None
 
     @property
     def short(self) -> str:

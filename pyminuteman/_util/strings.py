@@ -25,6 +25,13 @@ def abbreviate(items: Sequence[object], limit: int = 3, separator: str = ", ") -
     return f"{shown}{' ' if separator == ', ' else separator}and {len(items) - limit} more"
 
 
+def shorten(message: str, limit: int = 200) -> str:
+    """Cut the middle out of a message that may quote a huge input. Its two ends say what is wrong."""
+    if len(message) <= limit:
+        return message
+    return f"{message[: limit // 2]}...{message[-limit // 2 :]}"
+
+
 def counted(count: int, singular: str, plural: str = "") -> str:
     """A count with its noun: ``1 node``, ``2 nodes``."""
     return f"{count} {singular if count == 1 else plural or singular + 's'}"

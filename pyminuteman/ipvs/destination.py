@@ -180,7 +180,8 @@ class Destination(records.Packed):
             else:
                 encapsulation = _NO_ENCAPSULATION
         except (TypeError, ValueError) as error:
-            msg = str(error) if str(self.address) in str(error) else f"{self.address}: {error}"
+            shown = f"{self.address!s:.60}"
+            msg = str(error) if shown in str(error) else f"{shown}: {error}"
             raise InvalidDestinationError(msg) from None
         object.__setattr__(self, "forward", forward)
         object.__setattr__(self, "tunnel", tunnel)

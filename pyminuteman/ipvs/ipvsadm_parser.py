@@ -9,17 +9,20 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from socket import getservbyname
 from typing import Final, NoReturn
 
-from pyminuteman._util.strings import parse_digits
+from pyminuteman._util.strings import parse_digits, shorten
 from pyminuteman.addresses import IPV4, IPV6, parse_endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod, Tunnel, TunnelFlags, TunnelType
 from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
 
+_QUOTED_MAX: Final = 4096
+"""Ten times the longest rule. The time of shlex grows with the square of a word's length."""
 # Option name -> whether it takes a value: "" no, "=" yes, "?" optionally (one that does not begin with "-").
 _LONG: Final = {
     "add-service": "",
@@ -136,7 +139,7 @@ def parse_table(
                     _refuse(f"{key} already has the destination {destination}")
                 table[key][destination.key] = destination
         except (ValueError, IPVSError) as error:
-            raise ConfigurationError(path, f"line {number}", str(error)) from None
+            raise ConfigurationError(path, f"line {number}", shorten(str(error))) from None
     return {service: list(table[key].values()) for key, service in services.items()}
 
 
@@ -170,7 +173,14 @@ def _words(line: str) -> list[str]:
     """Split a line as a shell would, with a fast path for lines without quotes or comments."""
     if line.isascii() and _QUOTING.isdisjoint(line):
         return line.split()
-    return shlex.split(line, comments=True)
+    if len(line) <= _QUOTED_MAX:
+        return shlex.split(line, comments=True)
+    head = line[:_QUOTED_MAX]
+    with suppress(ValueError):  # the cut is inside quotes
+        words = shlex.split(head, comments=True)
+        if words == shlex.split(f"{head} more", comments=True):  # the cut is inside a comment, which may have any length
+            return words
+    raise ValueError(f"the rule has more than {_QUOTED_MAX} characters")
 
 
 def _refuse(reason: str) -> NoReturn:

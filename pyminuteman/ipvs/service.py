@@ -56,7 +56,7 @@ _KNOWN_FLAGS: Final = int(
 
 def _check_name(what: str, name: str) -> bytes:
     if not (isinstance(name, str) and 0 < len(name) <= _NAME_MAX and name.isascii() and name.isprintable() and " " not in name):
-        raise ValueError(f"{what} {name!r} is not a name of 1 to {_NAME_MAX} letters")
+        raise ValueError(f"{what} {name!r:.80} is not a name of 1 to {_NAME_MAX} letters")
     return name.encode()
 
 
@@ -178,7 +178,7 @@ def _pack_netmask(family: int, netmask: str) -> bytes:
         return ((0xFFFFFFFF << (32 - length)) & 0xFFFFFFFF if family == IPV4 else length).to_bytes(4, "big")
     if family == IPV4 and "." in text:
         return parse_address(text)[1]
-    msg = f"persistence netmask {netmask!r}: expected " + (
+    msg = f"persistence netmask {netmask!r:.80}: expected " + (
         "a mask or 0 to 32" if family == IPV4 else "a prefix length, 1 to 128"
     )
     raise ValueError(msg)

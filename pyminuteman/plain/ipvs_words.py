@@ -65,7 +65,8 @@ def read_flags(row: Mapping[str, Any], place: Place, scheduler: str) -> ServiceF
         name = typed.word(flag) if isinstance(flag, str) else flag
         if not isinstance(name, str) or name not in known:
             raise Invalid(
-                (*place, "flags", at), f"flag {name!r} is not one of the flags of scheduler {scheduler}: {', '.join(known)}"
+                (*place, "flags", at),
+                f"flag {short(name)} is not one of the flags of scheduler {scheduler}: {', '.join(known)}",
             )
         flags |= known[name]
     return flags
@@ -80,7 +81,7 @@ def read_persistence(row: Mapping[str, Any], place: Place) -> Persistence | None
     rest = as_table(row["persistence"] if alone is None else {"timeout": alone}, inner, PERSISTENCE_KEYS)
     netmask = rest.get("netmask")
     if isinstance(netmask, int) and not isinstance(netmask, bool):
-        netmask = str(netmask)  # a prefix length needs no quotes
+        netmask = short(netmask)  # a prefix length needs no quotes; str() would raise for a huge number
     netmask = get({"netmask": netmask}, "netmask", inner, str, "")
     if len(netmask) > _NETMASK_MAX:
         raise Invalid((*inner, "netmask"), f"netmask {short(netmask)} is neither a mask nor a prefix length")

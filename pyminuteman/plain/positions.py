@@ -95,9 +95,18 @@ def _keys(text: str) -> list[str]:
     return keys
 
 
-def json_lines(text: str) -> Lines:
-    """The lines of the keys and array elements of a valid JSON text."""
+def json_lines(text: str, only: Place | None = None) -> Lines:
+    """The lines of the keys and array elements of a valid JSON text, or ``only`` of one place and its ancestors."""
     lines: dict[Place, int] = {}
+    for place, line in _json_places(text):
+        if only is None or place == only[: len(place)]:
+            lines.setdefault(place, line)
+        if only is not None and len(lines) == len(only):
+            break
+    return lines
+
+
+def _json_places(text: str) -> Iterator[tuple[Place, int]]:
     stack: list[str | int] = []  # the current key or index of each open object or array
     line = 1
     key = ""
@@ -109,14 +118,13 @@ def json_lines(text: str) -> Lines:
         if lexeme not in "]}:,":
             key = lexeme
             if stack and isinstance(stack[-1], int):
-                lines.setdefault(tuple(stack), line)
+                yield tuple(stack), line
         if lexeme in "{[":
             stack.append("" if lexeme == "{" else 0)
         elif lexeme in "}]":
             stack.pop()
         elif lexeme == ":":
             stack[-1] = json.loads(key) if "\\" in key else key[1:-1]
-            lines[tuple(stack)] = line
+            yield tuple(stack), line
         elif lexeme == "," and isinstance(at := stack[-1], int):
             stack[-1] = at + 1
-    return lines

@@ -13,9 +13,10 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from pyminuteman._util import encodings
+from pyminuteman._util.strings import shorten
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.plain import strangers
-from pyminuteman.plain.fields import Place, place_text
+from pyminuteman.plain import costly, strangers
+from pyminuteman.plain.fields import Place, place_text, short
 from pyminuteman.plain.positions import Lines, closest_line, json_lines, toml_lines
 
 _TOML_WHERE: Final = re.compile(r"(.*) \(at line (\d+), column (\d+)\)", re.DOTALL)
@@ -69,25 +70,36 @@ def key_with_line(lines: Lines, place: Place) -> str:
     return f"line {line} ({where})" if line else where
 
 
+def key_in_text(kind: str, text: str, place: Place) -> str:
+    """Like :func:`key_with_line`, for a single place. A stray JSON file may have millions of others."""
+    lines = json_lines(text, only=place) if kind == "json" else toml_lines(text)
+    return key_with_line(lines, place)
+
+
 def _parse_toml(text: str, shown: str) -> Any:
+    if line := costly.line_of_long_key(text):
+        reason = f"read as TOML: a key has more than {costly.KEY_PARTS_MAX} parts"
+        raise ConfigurationError(shown, f"line {line}", _with_hint(reason, text, line))
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         match = _TOML_WHERE.fullmatch(str(error))
         line = int(match[2]) if match else text.count("\n") + 1  # else it says "at end of document"
         column = f", column {match[3]}" if match else ""
-        reason = match[1] if match else str(error).removesuffix(" (at end of document)")
+        reason = shorten(match[1] if match else str(error).removesuffix(" (at end of document)"))
         raise ConfigurationError(shown, f"line {line}{column}", _with_hint(f"read as TOML: {reason}", text, line)) from error
 
 
 def _parse_json(text: str, shown: str) -> Any:
+    if costly.has_too_many_values(text):
+        raise ConfigurationError(shown, "", "it has far more values than a valid document of its size")
     try:
         return json.loads(text, object_pairs_hook=_object)
     except json.JSONDecodeError as error:
         reason = _with_hint(f"read as JSON: {error.msg}", text, error.lineno)
         raise ConfigurationError(shown, f"line {error.lineno}, column {error.colno}", reason) from error
     except _DuplicateKeyError as error:
-        raise ConfigurationError(shown, "", f"the key {error.args[0]!r} appears twice in one object") from None
+        raise ConfigurationError(shown, "", f"the key {short(error.args[0])} appears twice in one object") from None
 
 
 _PARSERS: Final[Mapping[str, Callable[[str, str], Any]]] = {"toml": _parse_toml, "json": _parse_json}

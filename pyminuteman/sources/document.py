@@ -156,7 +156,7 @@ def read_document(document: object, require_files: Callable[[HealthCheck], None]
     top = as_table(document, (), KEYS[""])
     version = get(top, "version", (), int, 1)
     if version != 1:
-        raise Invalid(("version",), f"version {version} is not supported; this release reads version 1")
+        raise Invalid(("version",), f"version {short(version)} is not supported; this release reads version 1")
     vips: dict[VIPKey, VIP] = {}
     named: dict[VIPKey, tuple[NamedBackend, ...]] = {}
     first: dict[VIPKey, tuple[int, object]] = {}
@@ -334,7 +334,7 @@ def _key_by_address(listen: str) -> VIPKey:
         address, port = parse_endpoint(rest.strip())
     except ValueError as error:
         if several := _SEVERAL_PORTS.fullmatch(rest.strip()):
-            example = f'["{scheme}://{several[1]}:{several[2]}", ...]'
+            example = f'["{scheme:.10}://{several[1]:.50}:{several[2]:.10}", ...]'
             raise ValueError(f"has more than one port; write a list with one item for each port, as in {example}") from None
         hint = "" if _ADDRESS_SIGNS.issuperset(rest) else "; for a named VIP, set name and port instead of listen"
         raise ValueError(f"is invalid: {error}{hint}") from None

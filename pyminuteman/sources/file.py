@@ -27,7 +27,7 @@ import trio
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain.fields import Invalid
-from pyminuteman.plain.text import decode, key_with_line, lines_of, parse
+from pyminuteman.plain.text import decode, key_in_text, key_with_line, lines_of, parse
 from pyminuteman.sources.backend_names import NamesOfVIP
 from pyminuteman.sources.base import LatestState, SourceError, SourceProblem, SourceState, SourceStatus, feeding
 from pyminuteman.sources.document import VIPS_MAX, keep_last_good, read_document
@@ -115,7 +115,7 @@ def read_text_as(kind: str, text: str, path: Path) -> FileReading:
     try:
         reading = read_document(data, require_once)
     except Invalid as error:
-        raise ConfigurationError(path, key_with_line(lines_of(kind, text), error.place), error.reason) from None
+        raise ConfigurationError(path, key_in_text(kind, text, error.place), error.reason) from None
     named = {key: NamesOfVIP(str(path), backends, key in reading.paired) for key, backends in reading.named.items()}
     if not reading.faults and not reading.warnings:
         return FileReading(reading.vips, named=named)

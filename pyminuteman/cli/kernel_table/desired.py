@@ -24,7 +24,7 @@ from pyminuteman.ipvs import (
     TunnelType,
 )
 from pyminuteman.ipvs.validation import U32_MAX
-from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, tables
+from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, short, tables
 from pyminuteman.plain.ipvs_words import (
     FORWARD_WORDS,
     FORWARDS,
@@ -121,7 +121,7 @@ def from_plain(data: object) -> DesiredTable:
     """
     table = as_table(data, (), KEYS[""])
     if get(table, "version", (), int, 1) != 1:
-        raise Invalid(("version",), f"version {table['version']} is not known here; this reads version 1")
+        raise Invalid(("version",), f"version {short(table['version'])} is not known here; this reads version 1")
     services: dict[Service, tuple[Destination, ...]] = {}
     first: dict[ServiceKey, int] = {}
     for index, item in enumerate(tables(table, "service", ())):
@@ -206,11 +206,11 @@ def _scope(table: Mapping[str, Any]) -> tuple[str, ...]:
     words: list[str] = []
     for at, network in enumerate(get(scope, "networks", place, list, [])):
         if not isinstance(network, str):
-            raise Invalid((*place, "networks", at), f"network {network!r} is not a string")
+            raise Invalid((*place, "networks", at), f"network {short(network)} is not a string")
         words.append(network)
     for at, mark in enumerate(get(scope, "fwmarks", place, list, [])):
         if isinstance(mark, bool) or not isinstance(mark, int | str):
-            raise Invalid((*place, "fwmarks", at), f'fwmark {mark!r} is neither a number nor a range as in "1-9"')
+            raise Invalid((*place, "fwmarks", at), f'fwmark {short(mark)} is neither a number nor a range as in "1-9"')
         words.append(f"fwmark:{mark}")
     if get(scope, "everything", place, bool, default=False):
         words.append("everything")

@@ -18,7 +18,7 @@ from pyminuteman.ipvs import Destination, OutsideScope, Scope, Service, ServiceK
 from pyminuteman.ipvs.ipvsadm_parser import is_rule
 from pyminuteman.plain.fields import Invalid, Place
 from pyminuteman.plain.positions import closest_line
-from pyminuteman.plain.text import decode, key_with_line, lines_of, parse
+from pyminuteman.plain.text import decode, key_in_text, lines_of, parse
 
 FORMATS: Final = ("toml", "json", "ipvsadm")
 _EXTENSIONS: Final = {".toml": "toml", ".json": "json", ".rules": "ipvsadm", ".ipvsadm": "ipvsadm"}
@@ -135,4 +135,4 @@ def _sniff(text: str) -> str:
 
 
 def _fail(shown: str, kind: str, text: str, place: Place, reason: str) -> NoReturn:
-    raise ConfigurationError(shown, key_with_line(lines_of(kind, text), place), reason) from None
+    raise ConfigurationError(shown, key_in_text(kind, text, place), reason) from None

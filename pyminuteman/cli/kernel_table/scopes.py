@@ -33,11 +33,11 @@ def _parse(word: str) -> Scope:
         first = int(match[1], 0 if match[1].startswith("0x") else 10) if match else 0
         last = int(match[2], 0 if match[2].startswith("0x") else 10) if match and match[2] else first
         if not 1 <= first <= last <= 2**32 - 1:
-            raise ValueError(f"scope {word!r}: expected fwmark:N or fwmark:FIRST-LAST, with numbers from 1 to {2**32 - 1}")
+            raise ValueError(f"scope {word!r:.80}: expected fwmark:N or fwmark:FIRST-LAST, with numbers from 1 to {2**32 - 1}")
         return Scope.fwmarks(range(first, last + 1))
     try:
         return Scope.networks(word)
     except ValueError as error:
         raise ValueError(
-            f"scope {word!r} is not a network (198.18.0.0/15), fwmark:N, fwmark:A-B or everything: {error}"
+            f"scope {word!r:.80} is not a network (198.18.0.0/15), fwmark:N, fwmark:A-B or everything: {error}"
         ) from None
