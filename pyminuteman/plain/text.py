@@ -78,7 +78,7 @@ def key_in_text(kind: str, text: str, place: Place) -> str:
 
 def _parse_toml(text: str, shown: str) -> Any:
     if line := costly.line_of_long_key(text):
-        reason = f"read as TOML: a key has more than {costly.KEY_PARTS_MAX} parts"
+        reason = f"it is nested too deeply: a key has more than {costly.KEY_PARTS_MAX} parts"
         raise ConfigurationError(shown, f"line {line}", _with_hint(reason, text, line))
     try:
         return tomllib.loads(text)

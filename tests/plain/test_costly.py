@@ -24,7 +24,7 @@ RULE = "-A -t 198.18.0.1:80"
 @pytest.mark.parametrize("part", ["a", ' "=" ', "'#'"])
 def test_a_key_with_many_parts_is_refused(line: str, part: str) -> None:
     assert parse("toml", line.replace("KEY", ".".join([part] * 32)), "F")
-    with pytest.raises(ConfigurationError, match="line 2: read as TOML: a key has more than 32 parts"):
+    with pytest.raises(ConfigurationError, match="line 2: it is nested too deeply: a key has more than 32 parts"):
         parse("toml", "\n" + line.replace("KEY", ".".join([part] * 33)), "F")
 
 
