@@ -10,11 +10,11 @@ their names for longer. Nothing here is told to other nodes.
 
 from __future__ import annotations
 
+from binascii import crc32
 from collections.abc import Collection, Container, Iterable
 from itertools import islice
 from math import inf
 from typing import Final
-from zlib import crc32
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.effects import MemberDown, MemberLeft, MemberStatus, MemberUnheard, MemberUp, Notification

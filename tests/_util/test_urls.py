@@ -5,6 +5,7 @@ import pytest
 from pyminuteman._util.urls import hide_secrets, quotable
 from pyminuteman.config.description import describe
 from pyminuteman.config.document import read_config
+from pyminuteman.plain.fields import short
 
 
 @pytest.mark.parametrize(
@@ -40,3 +41,7 @@ def test_a_vips_name_is_no_login():
 def test_a_source_shows_its_kind_and_its_options(place, shown):
     config = read_config({"node": {"bind": "127.0.0.1"}, "source": [{"name": "web", "place": place}]})
     assert describe(config)["source"][0]["place"] == shown
+
+
+def test_a_list_of_tables_is_not_quoted():
+    assert short([{"headers": {"Key": "hush"}}]) == "[{...}]"

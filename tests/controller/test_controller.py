@@ -231,6 +231,11 @@ def test_a_drain_is_about_the_connections_that_it_covers() -> None:
     assert not left((None, BackendKey("10.0.0.9", 80)))
     assert not left(NodeId(b"\7" * 16))
 
+    port = ServiceKey.tcp("10.0.0.1", 5000)
+    node.controller.host_ports, node.controller.drains_ports = lambda: {port: WEB}, lambda: True
+    node.look()
+    assert node.controller.has_connections(ME, [{port: table(0, 1)[SERVICE]}]), "a drained port still has a client"
+
 
 def test_a_probe_does_not_restore_a_possibly_drained_backend() -> None:
     node = Node(others=claimed(on(HERE), on(THERE)))

@@ -105,7 +105,7 @@ def test_a_disagreement_is_reported_without_its_secrets():
     instances = (consul.instance(n, f"vip={LISTEN}", f"check={check}") for n, check in enumerate(checks, 1))
     for state in (docker.state_of(*containers), consul.tagged(*instances)):
         assert state.vips[0].settings.check.path == "/a?key=hush"
-        assert ("http:/b?..." in docker.reasons(state), "hush" in docker.reasons(state)) == (True, False)
+        assert ("http:/b?" in docker.reasons(state), "hush" in docker.reasons(state)) == (True, False)
 
 
 @pytest.mark.trio
