@@ -108,6 +108,9 @@ async def test_labels_gain_nothing_from_a_flag_of_the_same_name(tmp_path: Path, 
             assert "apps" not in operator_sources.trusted(c.runner.store)
             async with daemon(tmp_path / "a", PUSH, c) as a:
                 await until_async(lambda: not c.runner.store.read(FLAG))
+                await until_async(
+                    lambda: operator_sources.readers_of_labels(a.runner.store).get("apps") in a.runner.membership.members()
+                )
                 assert "on b that is the name of a source which may not choose addresses" in await texts(a, "settings")
                 assert accepted(c) == set()
         async with daemon(tmp_path / "a", PUSH, c) as a, daemon(tmp_path / "b", "", c):
