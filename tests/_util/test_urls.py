@@ -6,6 +6,7 @@ from pyminuteman._util.urls import hide_secrets, quotable
 from pyminuteman.config.description import describe
 from pyminuteman.config.document import read_config
 from pyminuteman.plain.fields import short
+from pyminuteman.sources.tags import shown_value
 
 
 @pytest.mark.parametrize(
@@ -45,3 +46,7 @@ def test_a_source_shows_its_kind_and_its_options(place, shown):
 
 def test_a_list_of_tables_is_not_quoted():
     assert short([{"headers": {"Key": "hush"}}]) == "[{...}]"
+
+
+def test_a_tags_long_login_is_hidden_before_the_tag_is_cut():
+    assert shown_value("check", f"http://{'hush' * 100}@host/up") == "http://***@host/up"
