@@ -92,7 +92,7 @@ async def measure(fleet, node):
 async def test_ten_times_the_churn_leaves_no_more_behind(tmp_path, monkeypatch):
     # These limits shrink like the day, so that the first turn reaches them.
     monkeypatch.setattr(absences, "EMPTY_KEPT", 4)
-    monkeypatch.setattr(remembered, "EXPIRED_MAX", 4, raising=False)
+    monkeypatch.setattr(remembered, "EXPIRED_MAX", 4)
     monkeypatch.setattr(leftovers, "RETIRED_KEPT", 2)
     monkeypatch.setattr(leftovers, "REPAIR_SECONDS", 2 * DAY)
     monkeypatch.setattr(drain_reports, "REPORTED_SECONDS", DAY)

@@ -103,9 +103,9 @@ def test_a_disagreement_is_reported_without_its_secrets():
     checks = ["http:/a?key=hush", "http:/b?key=hush"]
     containers = (docker.container(f"c{n}", docker.VIP | {"minuteman.check": check}) for n, check in enumerate(checks))
     instances = (consul.instance(n, f"vip={LISTEN}", f"check={check}") for n, check in enumerate(checks, 1))
-    for state in (docker.state_of(*containers), consul.tagged(*instances)):
+    for state, shown in ((docker.state_of(*containers), "http:/b?***"), (consul.tagged(*instances), "http:/b?...")):
         assert state.vips[0].settings.check.path == "/a?key=hush"
-        assert ("http:/b?" in docker.reasons(state), "hush" in docker.reasons(state)) == (True, False)
+        assert (shown in docker.reasons(state), "hush" in docker.reasons(state)) == (True, False)
 
 
 @pytest.mark.trio
