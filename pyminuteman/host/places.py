@@ -143,7 +143,7 @@ class Vacated(NamedTuple):
 
 
 def vacate(netns: str | None, old: Place, new: VIPAddresses | None, *, vips: frozenset[str], spared: frozenset[str]) -> Vacated:
-    """Move ``vips`` and their sources to the new place, if there is one, and remove the rest but for ``spared``."""
+    """Move ``vips`` and their sources to the new place, if there is one. Remove all else, except ``spared``."""
     with Links(netns) as links:
         link = links.get(old.device)
         if link is None:

@@ -134,7 +134,7 @@ class Queries:
         return await self._ask(request, QueryIndex())
 
     async def wait_for_doubt(self, seconds: float) -> None:
-        """Wait until an answer says that its server is cut off, but for no more than about this long."""
+        """Wait until an answer says that its server is cut off, or until about this time has passed."""
         self._doubt = trio.Event()
         with trio.move_on_after(seconds * self._random.uniform(0.9, 1.0)):
             await self._doubt.wait()
