@@ -139,3 +139,33 @@ def test_unread_files_are_not_valid_and_a_cap_gives_a_warning(tmp_path, monkeypa
     assert done.exit_code == code
     assert words in done.output
     assert (": valid" in done.stdout) == (code == 0)
+
+
+ETCD = 'store.engine = "etcd"\nstore.etcd.endpoints = ["https://127.0.0.1:2379"]\n'
+TCP_API = 'api.tcp = "127.0.0.1:61421"\n'
+
+
+@pytest.mark.parametrize(
+    ("key", "settings"),
+    [
+        ("cluster.key_file", 'cluster.key_file = "FILE"'),
+        ("api.token_file", TCP_API + 'api.token_file = "FILE"'),
+        ("api.cert", TCP_API + 'api.cert = "FILE"\napi.key = "FILE"\napi.client_ca = "FILE"'),
+        ("store.etcd", ETCD + 'store.etcd.ca = "FILE"'),
+        ("store.etcd", ETCD + 'store.etcd.cert = "FILE"\nstore.etcd.key = "FILE"'),
+        ("api.socket", 'api.socket = "FILE"'),
+        ("api.socket", 'api.socket = "FILE/api.sock"'),
+        ("node.state_directory", 'node.state_directory = "FILE"'),
+    ],
+)
+def test_a_file_that_would_end_the_daemon_fails_the_check_once_it_is_there(tmp_path, key, settings):
+    file, config = tmp_path / "f", tmp_path / "c.toml"
+    config.write_text('node.bind = "127.0.0.1"\n' + settings.replace("FILE", str(file)))
+    command = ["check-config", "--config", str(config)]
+    assert CliRunner().invoke(root, command).exit_code == 0
+
+    file.touch(mode=0o600)
+    done = CliRunner().invoke(root, command)
+    assert done.exit_code == 78
+    assert f": {key}: " in done.stderr
+    assert "the daemon would not start" in done.stdout
