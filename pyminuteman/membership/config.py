@@ -17,6 +17,7 @@ _PROFILES: Final = ("lan", "wan", "local")
 _TURN_SECONDS: Final = 0.1
 _TURNS_MAX: Final = 7
 """With more links the turns get shorter, so that no link waits longer than in a view of the default size."""
+_REPEAT_MIN_SECONDS: Final = 0.01
 _UNSET_INTERVAL: Final = float("0.2")
 """Told from a chosen 0.2 by its identity, which :func:`dataclasses.replace` keeps. It is neither None nor of a subclass,
 because programs compute with the field and serialise it."""
@@ -197,6 +198,11 @@ class MembershipConfig:
             raise ConfigurationError(None, "profile", f"{name!r} is none of {', '.join(_PROFILES)}")
         config: Self = getattr(cls, name)()
         return config
+
+
+def repeat_seconds(seconds: float) -> float:
+    """The pause of a timer that sets itself again. With a setting of 0, it would never let the event loop run."""
+    return max(seconds, _REPEAT_MIN_SECONDS)
 
 
 def turn_seconds(config: MembershipConfig) -> float:

@@ -30,7 +30,7 @@ from random import Random
 from typing import Final
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.config import MembershipConfig, repeat_seconds
 from pyminuteman.membership.effects import Send
 from pyminuteman.membership.messages import (
     Disconnect,
@@ -119,7 +119,7 @@ class HyParView:
         self._take_contacts(contacts)
         for peer in known:
             self._remember(peer)
-        shuffle = self._config.shuffle_interval_seconds * (0.5 + self._rng.random())
+        shuffle = repeat_seconds(self._config.shuffle_interval_seconds) * (0.5 + self._rng.random())
         first_search = self._config.join_timeout_seconds if self.contacts else 0.0
         return [*self.join_due(now), SetTimer(ShuffleDue(), now + shuffle), *self._plan_search(now, first_search)]
 
@@ -326,7 +326,7 @@ class HyParView:
         return [*steps, *self._plan_search(now)]
 
     def shuffle_due(self, now: float) -> list[Step]:
-        pause = self._config.shuffle_interval_seconds * (0.5 + self._rng.random())
+        pause = repeat_seconds(self._config.shuffle_interval_seconds) * (0.5 + self._rng.random())
         again = SetTimer(ShuffleDue(), now + pause)
         neighbours = self.active.peers()
         if not neighbours:
@@ -468,8 +468,8 @@ class HyParView:
 
     def _plan_search(self, now: float, pause: float | None = None) -> list[Step]:
         if pause is None:
-            pause = self._search_pause * (0.75 + self._rng.random() / 2)
-            self._search_pause = min(self._config.neighbor_retry_max_seconds, self._search_pause * 2)
+            pause = repeat_seconds(self._search_pause) * (0.75 + self._rng.random() / 2)
+            self._search_pause = min(self._config.neighbor_retry_max_seconds, repeat_seconds(self._search_pause) * 2)
         if now + pause >= self._search_at:
             return []
         self._search_at = now + pause

@@ -28,7 +28,7 @@ from math import inf
 from typing import Final, assert_never
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.config import MembershipConfig, repeat_seconds
 from pyminuteman.membership.effects import (
     MemberDown,
     MemberLeft,
@@ -326,7 +326,7 @@ class Members:
         assert 0 <= self._reachable <= len(self._states), "the count of reachable members is out of range"
 
     def _unheard(self, record: Record, state: _State, now: float) -> list[Step]:
-        again = SetTimer(OrphanDue(record.id, state.unreachable_since), now + self._config.orphan_grace_seconds)
+        again = SetTimer(OrphanDue(record.id, state.unreachable_since), now + repeat_seconds(self._config.orphan_grace_seconds))
         if state.status is MemberStatus.UNHEARD:
             return [again]
         state.status, state.since = MemberStatus.UNHEARD, now
@@ -341,7 +341,7 @@ class Members:
         if state.status is MemberStatus.UNHEARD and now < self._judging_unheard_from:
             return [SetTimer(OrphanDue(record.id, state.unreachable_since), self._judging_unheard_from)]
         if not self._may_judge(record, now):
-            again = max(self._judging_from, now + self._config.orphan_grace_seconds / 4)
+            again = max(self._judging_from, now + repeat_seconds(self._config.orphan_grace_seconds / 4))
             return [SetTimer(OrphanDue(record.id, state.unreachable_since), again)]
         assert not state.reachable, "a reachable member must not become suspect"
         state.status, state.since = MemberStatus.SUSPECT, now

@@ -8,6 +8,7 @@ import pytest
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.config import MembershipConfig
+from tests.membership.support import Cluster
 
 
 @pytest.mark.parametrize("name", ["lan", "wan", "local"])
@@ -63,3 +64,23 @@ def test_every_field_that_is_no_time_has_a_range() -> None:
 
     ranged = {name for name, _, _ in RANGES}
     assert {field.name for field in fields(MembershipConfig) if not field.name.endswith("_seconds")} <= ranged
+
+
+class WatchedCluster(Cluster):
+    """Fails instead of hanging when a timer keeps the clock from moving."""
+
+    steps = 0
+
+    def carry_out(self, number, effects):
+        self.steps += 1
+        assert self.steps < 20_000
+        super().carry_out(number, effects)
+
+
+@pytest.mark.parametrize("name", ["shuffle_interval", "neighbor_retry", "orphan_grace", "forget_after"])
+def test_no_timer_spins_with_a_time_of_zero(name):
+    cluster = WatchedCluster(3, config=MembershipConfig(**{f"{name}_seconds": 0}))
+    cluster.run_until(lambda: cluster.is_whole, 2)
+    cluster.partition([0, 1], [2])
+    cluster.run(3)
+    assert len(cluster.nodes[0].reachable) == 2
