@@ -179,6 +179,23 @@ class Journal:
             raise HostSetupError("journal", f"{self.path} cannot be written: {error.strerror}", hint) from error
 
 
+class NamespaceJournal(Journal):
+    """The journal of a container's namespace, in a file of its own. It tells the next daemon what earlier settings added."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__()
+        self.path = path
+        self._changes = self._read(looking=False)
+
+    def _refresh(self) -> None:
+        """No other process writes this file."""
+
+    def _write(self) -> None:
+        # A new container needs its VIPs on a full disk too. The ledger beside this file reports the fault.
+        with contextlib.suppress(HostSetupError):
+            super()._write()
+
+
 def check_journal(directory: Path) -> Finding:
     """Check that the journal is readable."""
     identity = "files.journal"

@@ -306,3 +306,43 @@ def test_without_the_capability_the_daemon_names_the_fix_and_serves_the_host(
     )
     assert "CAP_SYS_ADMIN is missing" in found.stdout
     assert "minuteman.service.d/namespaces.conf" in found.stdout
+
+
+def test_a_changed_setting_leaves_nothing_in_a_container(daemon, containers):
+    blue, _ = containers
+    config = daemon.directory / "config.toml"
+
+    def shown(*words):
+        return subprocess.run(["ip", "-n", blue.name, *words], capture_output=True, text=True, check=True).stdout
+
+    def restart_with(setting):
+        assert daemon.stop() == 0
+        config.write_text(config.read_text().replace("[host]\n", f"[host]\n{setting}\n"))
+        daemon.start()
+
+    def devices():
+        return [line.split()[0] for line in shown("-brief", "link", "show", "type", "dummy").splitlines()]
+
+    (daemon.entries / "blue").write_text(blue.path)
+    daemon.vips(
+        {f"tcp://{VIP}:80": [f"{HOST}:8000"], f"tcp://{OWN}:80": [f"{HOST}:8001"], f"tcp://[{VIP6}]:80": [f"{HOST6}:8000"]}
+    )
+    with ExitStack() as stack:
+        for address in (HOST, HOST6):
+            stack.callback(Answerer("host", address).close)
+        server = stack.enter_context(socket.create_server((HOST, 8001)))
+        daemon.start()
+        until(lambda: blue.ask(VIP)[0] == blue.ask(VIP6)[0] == "host", "the container is served")
+        kept = stack.enter_context(in_namespace(blue.path, lambda: socket.create_connection((OWN, 80), timeout=5)))
+        far = stack.enter_context(server.accept()[0])
+
+        restart_with('device = "vips1"')
+        until(lambda: devices() == ["vips1"], "the old device goes")
+        assert blue.ask(VIP) == ("host", blue.address)
+        assert blue.ask(VIP6) == ("host", "fd09:1::2")
+        far.sendall(b"still open")
+        assert kept.recv(20) == b"still open"
+
+        restart_with('announce = "none"')
+        until(lambda: not devices(), "the new device goes too")
+        assert "proto 77" not in shown("route", "show", "table", "all")
