@@ -19,6 +19,7 @@ import trio
 from pyminuteman._util.differences import differences
 from pyminuteman._util.event_loop import check_trio
 from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.changes import Changes
 from pyminuteman.health.checks import Check
@@ -78,6 +79,10 @@ class Monitor(Generic[K]):
 
         A target whose check or policy changes keeps its verdict until the new check decides otherwise.
         """
+        at_once(self.watching(targets))
+
+    def watching(self, targets: Mapping[K, Target]) -> Pieces[None]:
+        """Internal. :meth:`watch` in pieces, because 100,000 new targets take seconds. Calls must not overlap."""
         previous, self._targets = self._targets, dict(targets)
         changed, gone = differences(previous, self._targets)
         if not changed and not gone:
@@ -86,10 +91,12 @@ class Monitor(Generic[K]):
             self._remove(key)
             for reader in self._readers:
                 reader.forget(key)
+            yield
         now = trio.current_time()
         for key, target in changed.items():
             before = self._remove(key) if key in previous else None
             self._add(TargetState(key, target, self._rng, now, before))
+            yield
         self._share_descriptors()
         self._hand_over()
 
