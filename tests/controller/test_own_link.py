@@ -95,7 +95,7 @@ def test_only_a_few_witnesses_are_probed_and_none_while_a_member_is_heard() -> N
     host.answers["10.0.0.1"] = SILENT
     host.hears(Gossip.UNHEARD, 1)
     host.run(2)
-    assert len(host.states._witnesses.probed) == 8
+    assert len(host.states._grader._witnesses.probed) == 8
     host.hears(Gossip.ALIVE, 2)
     assert list(host.states.probes.hosts) == ["10.0.0.1"]
 

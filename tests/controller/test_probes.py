@@ -7,7 +7,9 @@ from itertools import pairwise
 
 import pytest
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.controller.backends.knowledge import HostNews, Knowledge
 from pyminuteman.controller.backends.records import FLAP_SECONDS
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.hysteresis import CheckPolicy
@@ -424,3 +426,21 @@ def test_a_claim_that_cannot_be_probed_answers_while_its_host_is_not_dead() -> N
     host.hears(Gossip.SUSPECTED, 1)
     host.run(13)
     assert host.states.answers(vip, host.now) is Verdict.BAD
+
+
+def test_queries_see_nothing_of_a_decision_before_it_is_adopted():
+    host = Host(web())
+    states, vip = host.states, host.table.vips[WEB]
+    drained, suspected = vip.backends[:2]
+    known = Knowledge(
+        operator=Adjustments(drained=frozenset({(None, drained.key)})),
+        hosts={suspected.agent: HostNews(Gossip.SUSPECTED, DAEMON_PORT)},
+    )
+
+    decision = at_once(states.deciding(known, states.decision, host.now))
+    assert not states.is_ruled_out(vip, drained)
+    assert states.may_use(vip, suspected)
+
+    states.adopt(decision, host.now)
+    assert states.is_ruled_out(vip, drained)
+    assert not states.may_use(vip, suspected)

@@ -50,7 +50,7 @@ def test_grading_all_backends_again_gives_the_same_decision(seed):
         silent = [HOSTS.index(host) for host, news in known.hosts.items() if news.gossip is Gossip.SUSPECTED]
         for cluster in clusters:
             cluster.probe(0.25, silent)
-        thorough._suspects._inputs = None
+        thorough._grader._suspects._inputs = None
         now = clusters[0].node.network.now
         for states in (usual, thorough):
             states.adopt(at_once(states.deciding(known, states.decision, now)), now)

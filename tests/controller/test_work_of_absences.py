@@ -222,7 +222,7 @@ def test_a_change_searches_no_other_vip_whose_clients_have_met_a_dead_host():
     for key in VIPS:
         states.suspect(states.table.vips[key], [on(address_of(95))], Result.SILENT, cluster.node.network.now)
     long_after_deaths(cluster, [95], have_leases_ended=False)
-    states.usable = lambda vip, _family: pytest.fail(f"it has searched {vip.key}")
+    states.usable = states._grader._draft.usable = lambda vip, _family: pytest.fail(f"it has searched {vip.key}")
     cost_of_an_addition(cluster)
     assert len(states.decision.ejected) == len(VIPS)
 
@@ -326,7 +326,7 @@ def test_a_decision_on_hosts_that_is_left_out_would_have_changed_nothing(seed):
         silent = usual.dead - {rng.randrange(30)}  # at times, a host answers without its daemon
         usual.probe(after, silent)
         thorough.probe(after, silent)
-        hosts = thorough.node.controller.states._host_states
+        hosts = thorough.node.controller.states._grader._host_states
         hosts._inputs = None
         hosts._changed.update(map(address_of, range(6)))
         assert usual.look().services == thorough.look().services

@@ -17,6 +17,7 @@ from pyminuteman.controller.backends import probes, rule
 from pyminuteman.controller.backends.check_targets import CheckTargets
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import Steering
+from pyminuteman.controller.backends.view import DecisionView
 from pyminuteman.controller.claims.absences import Absences
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.kernel import held_back
@@ -68,7 +69,7 @@ FAULTS: dict[str, tuple[object, str, object, int]] = {
     "the daemon's death is the host's": (rule, "grade_host", _by_gossip_alone, 49),
     "a dead host is drained for ever": (probes, "DEAD_SECONDS", 1e9, 7),
     "a pause cuts connections": (probes, "DEAD_SECONDS", 1.0, 1),
-    "a backend returns with its host": (BackendStates, "doubt", lambda *_: None, 9),
+    "a backend returns with its host": (DecisionView, "doubt", lambda *_: None, 9),
     "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 6),
     "another node's report is a verdict": (rule, "_of_report", lambda *_: Trouble.UNHEALTHY, 6),
     "a VIP dies with its claimant": (Absences, "_begin", lambda *_: None, 147),

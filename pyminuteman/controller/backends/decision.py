@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends.knowledge import Knowledge
 from pyminuteman.controller.backends.records import HostProbes
 from pyminuteman.controller.backends.shared_results import Pair, VIPVerdict
 from pyminuteman.vips.choice import Trouble
@@ -72,6 +73,7 @@ class CutDecision:
 class Decision:
     """All that was decided at one time."""
 
+    known: Knowledge = field(default_factory=Knowledge, repr=False, compare=False)  # what it was decided from
     checks: CheckDecision = field(default_factory=CheckDecision)
     hosts: HostDecision = field(default_factory=HostDecision)
     failing: frozenset[BackendKey] = frozenset()  # the backends that this node's default check proves to be bad
