@@ -184,6 +184,7 @@ class Routes:
             hint = f"push sources: {names}; define one with place = 'push:' in the configuration"
             raise ApiError(404, "no_such_source", f"there is no push source {name[:100]!r}", hint)
         state = await trio.to_thread.run_sync(_read_push, await request.body(), abandon_on_cancel=True)
+        _check_size(state, self._node.backends_max(name))
         before = self._node.last_push(name) or SourceState()
         removed = {vip.key for vip in before.vips} - {vip.key for vip in state.vips}
         changed = self._push_now(name, state)
@@ -223,6 +224,13 @@ def _read_push(body: bytes) -> SourceState:
         text = f"the document has {len(problems)} {'error' if len(problems) == 1 else 'errors'}: {places}"
         raise ApiError(422, "no_vips", text, "nothing was changed; correct every error and send it again")
     return state
+
+
+def _check_size(state: SourceState, backends_max: int | None) -> None:
+    backends = sum(len(vip.backends) for vip in state.vips)
+    if backends_max is not None and backends > backends_max:
+        text = f"the document has {backends:,} backends, and the store has no room for so many"
+        raise ApiError(422, "no_vips", text, "nothing was changed; send fewer, or raise store.limits.own_keys_max on all nodes")
 
 
 def _json_renderer(view: Callable[[Observation], object]) -> Callable[[Observation], Iterator[bytes]]:

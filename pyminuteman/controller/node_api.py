@@ -104,13 +104,14 @@ async def _refuse_reload() -> Reloaded:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeAPI:
-    """What the HTTP API is given of a node. The last four differ between the daemon and a program.
+    """What the HTTP API is given of a node.
 
     Attributes:
         plain_config: Returns the configuration, without secrets.
         pushed_sources: Returns the names of the sources that clients may push states to.
         save_push: Saves the state that has just been pushed to a source, for the next start.
         last_push: Returns the state that was last pushed to a source, if there is one.
+        backends_max: Returns how many backends a push to a source may have, if there is a limit.
         reload: Reloads the configuration. If that or a file that it names is invalid, it raises
             :class:`~pyminuteman.errors.MinutemanError` and changes nothing.
     """
@@ -123,4 +124,5 @@ class NodeAPI:
     pushed_sources: Callable[[], Sequence[str]] = tuple
     save_push: Callable[[str, SourceState], Awaitable[None]] = _save_nothing
     last_push: Callable[[str], SourceState | None] = lambda _source: None
+    backends_max: Callable[[str], int | None] = lambda _source: None
     reload: Callable[[], Awaitable[Reloaded]] = _refuse_reload

@@ -40,6 +40,9 @@ CLOSED: Final = "this node is closed"
 _WAIT_SECONDS: Final = 60.0
 """At its start, a node may wait 10 s for the store and 10 s for its sources."""
 
+_BEARABLE_BACKENDS: Final = 40_000
+"""So many stall the event loop for about a second, and heartbeats stop after five."""
+
 
 class Parts(NamedTuple):
     """What a :class:`Node` works with. The daemon uses them too, to serve HTTP and to reload."""
@@ -59,7 +62,16 @@ class Parts(NamedTuple):
             commands=self.commands,
             waits=self.waits,
             last_push=self.commands.pushed.get,
+            backends_max=self._backends_max,
         )
+
+    def _backends_max(self, name: str) -> int | None:
+        """Far more backends than the store has room for would only stall the node, until its peers take it for dead."""
+        config = self.configurator.config
+        for source in config.sources:
+            if source.name == name and source.publish == "all":
+                return max(config.store.limits.own_keys_max, _BEARABLE_BACKENDS)
+        return None
 
 
 def parts_of(node: Node) -> Parts:

@@ -225,6 +225,9 @@ class Double:
     def pushed_sources(self) -> Sequence[str]:
         return ("pushed",)
 
+    def backends_max(self, _source: str) -> None:
+        return None
+
     def plain_config(self) -> dict[str, Any]:
         return {"node": {"name": "one"}}
 

@@ -55,3 +55,26 @@ async def test_the_api_is_served_on_request(tmp_path):
         async with open_node(kernel=FakeKernel(), **arguments):
             raise KeyError
     assert not path.exists()
+
+
+@pytest.mark.parametrize(("publish", "cap", "status"), [("all", 20, 422), ("all", 100, 200), ("none", 20, 200)])
+async def test_a_push_far_beyond_the_cap_is_refused_and_changes_nothing(tmp_path, monkeypatch, publish, cap, status):
+    monkeypatch.setattr("pyminuteman.node.node._BEARABLE_BACKENDS", 30)
+    path = tmp_path / "api.sock"
+    settings = {
+        "api": {"socket": path},
+        "store": {"limits": {"own_keys_max": cap}},
+        "source": [{"name": "deploy", "place": "push:", "publish": publish}],
+    }
+    async with (
+        open_node(kernel=FakeKernel(), api=True, settings=settings),
+        httpx2.AsyncClient(transport=httpx2.AsyncHTTPTransport(uds=str(path)), timeout=60) as client,
+    ):
+
+        async def push(count):
+            vip = {"listen": "tcp://198.18.0.1:80", "backend": [f"10.0.0.5:{8000 + n}" for n in range(count)]}
+            return await client.put("http://localhost/v1/sources/deploy", json={"vip": [vip]})
+
+        assert (await push(30)).status_code == 200
+        assert (await push(31)).status_code == status
+        assert (await push(30)).json()["changed"] is (status == 200)
