@@ -3,18 +3,19 @@
 1. An entry that is published stays, and the room that a VIP frees is first for its own new entries.
 2. New VIPs leave a reserve free. A VIP that has been working may use half of it, so that its deploy can take several steps.
 3. The rest of the reserve is for the reports on drains and the results of checks.
+4. The reserve takes no room that the claims have had, as under a release without one. A VIP that has shrunk may grow back.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Final
 
 from pyminuteman.controller.claims.entries import PREFIX, PREFIXES
 
 _RESERVE_MAX: Final = 50
-_WITHDRAWN_MAX: Final = 256
+_SHRUNK_MAX: Final = 256
 
 
 def reserve_of(cap: int, nodes: int = 1) -> int:
@@ -32,8 +33,9 @@ class Room:
 
     def __init__(self) -> None:
         self.cut_short: list[str] = []
-        self._withdrawn: deque[str] = deque(maxlen=_WITHDRAWN_MAX)
-        """A VIP may vanish while its only container restarts."""
+        self._shrunk_by = Counter[str]()
+        """By head. A rolling deploy removes a backend before it adds one, and a VIP vanishes while its container restarts."""
+        self._most_used = 0
 
     def fit(self, wanted: dict[str, bytes], published: Collection[str], size: int, reserve: int) -> dict[str, bytes]:
         """The entries to publish, where there is room for ``size`` with the reserve."""
@@ -41,22 +43,33 @@ class Room:
         if len(wanted) <= size - reserve:
             return wanted
         freed = Counter(head_key(key) for key in published if key not in wanted and key.startswith(PREFIXES))
-        self._withdrawn.extend(head for head in freed if head not in wanted)
         new = _new_keys(wanted, published)
+        self._most_used = max(self._most_used, len(wanted) - sum(map(len, new.values())) + freed.total())
+        had = min(self._most_used, size)
+        self._shrunk_by += freed
         waiting = {head: keys[freed[head] :] for head, keys in new.items()}
-        free = size - len(wanted) + sum(map(len, waiting.values()))
-        working = {head for head in new if head in published}.union(self._withdrawn) - were_cut
+        used = len(wanted) - sum(map(len, waiting.values()))
+        working = {head for head in new if head in published}.union(self._shrunk_by) - were_cut
+        limit_of_new = had if len(wanted) <= had else size - reserve
+        limit_of_working = max(had, size - reserve // 2)
         left_out: set[str] = set()
         for head in sorted(waiting, key=lambda head: (head not in working, head in were_cut)):
             keys = waiting[head]
-            count = min(len(keys), max(0, free - reserve))
-            if head in working and len(keys) <= free - reserve // 2:
+            grown_back = min(self._shrunk_by[head] - freed[head], limit_of_working - used)
+            count = min(len(keys), max(0, limit_of_new - used, grown_back))
+            if head in working and used + len(keys) <= limit_of_working:
                 count = len(keys)
-            free -= count
+            used += count
+            self._shrunk_by[head] -= len(new[head]) - len(keys[count:])
             if keys[count:]:
                 left_out.update(keys[count:])
                 self.cut_short.append(head)
+        self._forget_old_shrinking()
         return {key: value for key, value in wanted.items() if key not in left_out}
+
+    def _forget_old_shrinking(self) -> None:
+        shrunk = [(head, count) for head, count in self._shrunk_by.items() if count > 0]
+        self._shrunk_by = Counter(dict(shrunk[-_SHRUNK_MAX:]))
 
 
 def _new_keys(wanted: Mapping[str, bytes], published: Collection[str]) -> dict[str, list[str]]:

@@ -1,0 +1,44 @@
+"""Which entries are published near a cap of 200, with a reserve of 10."""
+
+import pytest
+
+from pyminuteman.controller.claims.room import Room
+
+
+def entries(name, backends):
+    keys = [f"vip/{name}", *(f"vip/{name}/10.0.0.1/{port}" for port in backends)]
+    return dict.fromkeys(keys, b"") if backends else {}
+
+
+@pytest.mark.parametrize("waiting", [0, 50])
+@pytest.mark.parametrize("used", [190, 197, 200])
+def test_a_rolling_deploy_works_on_a_node_that_has_never_had_a_reserve(used, waiting):
+    room, published = Room(), entries("crowd", range(used - 4)) | entries("shop", [1, 2])
+    for backends in [[1, 2], [2], [2, 3], [3], [3, 4], [], [5], [5, 6]] * 3:
+        shop = entries("shop", backends)
+        published = room.fit(entries("crowd", range(used - 4 + waiting)) | shop, published, 200, 10)
+        assert shop.keys() <= published.keys()
+        assert len(published) <= max(used, 195)
+
+
+def test_all_vips_return_after_their_source_was_empty():
+    room, everything = Room(), entries("crowd", range(198))
+    room.fit(everything, everything, 200, 10)
+    room.fit({}, everything, 200, 10)
+    assert room.fit(everything, {}, 200, 10) == everything
+
+
+def test_a_large_vip_that_returns_gets_some_backends_although_its_room_is_taken():
+    room, crowd, shop = Room(), entries("crowd", range(300)), entries("shop", range(30))
+    published = shop
+    for wanted in (crowd | shop, crowd, crowd | shop):
+        published = room.fit(wanted, published, 200, 10)
+    assert len(published.keys() & shop.keys()) == 5
+
+
+def test_vips_that_are_added_one_by_one_leave_the_reserve():
+    room, wanted, published = Room(), {}, {}
+    for number in range(110):
+        wanted = wanted | entries(number, [80])
+        published = room.fit(wanted, published, 200, 10)
+    assert len(published) == 190
