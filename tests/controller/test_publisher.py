@@ -183,3 +183,31 @@ async def test_a_store_that_is_unreachable_is_reported_once_and_tried_again() ->
         store.change_own = change  # type: ignore[method-assign]
         assert await one.publish(claim_entries([claim(1)]), {}) is None
         assert head_of(claim(1)) in store.own()
+
+
+@pytest.mark.trio
+async def test_a_large_deploy_in_a_full_store_leaves_no_vip_empty_in_between(monkeypatch) -> None:
+    monkeypatch.setattr("pyminuteman.controller.claims.publisher._ENTRIES_AT_ONCE", 2)
+    old = [claim(number) for number in range(4)]
+    new = [Claim(before.vip.with_backends([Backend("10.0.1.1", 80)]), "file") for before in old]
+    async with publisher(own_keys_max=8) as (writer, store, _):
+        await writer.publish(claim_entries(old), {})
+        change_own, sizes = store.change_own, []
+
+        async def counting(changes):
+            await change_own(changes)
+            sizes.append(len(store.own()))
+
+        monkeypatch.setattr(store, "change_own", counting)
+        await writer.publish(claim_entries(new), {})
+        assert store.own() == encode(new)
+        assert sizes == [8, 8]
+
+
+@pytest.mark.trio
+async def test_a_large_change_in_a_full_store_gets_the_room_of_other_vips(monkeypatch) -> None:
+    monkeypatch.setattr("pyminuteman.controller.claims.publisher._ENTRIES_AT_ONCE", 2)
+    async with publisher(own_keys_max=4) as (writer, store, _):
+        for claims in ([claim(0), claim(1)], [claim(0, 3)]):
+            await writer.publish(claim_entries(claims), {})
+            assert store.own() == encode(claims)

@@ -56,6 +56,7 @@ class Publisher:
         self._full = ""
         self._room = Room()
         self._nearest_limit = ""
+        self._beside_ours = 0, 0
         self._reported_error = ""
         self.unpublished: Mapping[str, str] = {}
         """The VIPs and other entries that are not fully published, with the reason."""
@@ -64,7 +65,8 @@ class Publisher:
 
     def fit(self, claims: ClaimEntries, others: int, nodes: int) -> ClaimEntries:
         """What the next :meth:`publish` is to get of these claims, beside so many other entries, in a cluster of that size."""
-        limits, (own, foreign) = self._store.limits, self._beside_ours()
+        self._beside_ours = self._count_beside_ours()
+        limits, (own, foreign) = self._store.limits, self._beside_ours
         rooms = {
             "own_keys_max": (limits.own_keys_max - own, reserve_of(limits.own_keys_max)),
             "entries_max": (limits.entries_max - foreign, reserve_of(limits.entries_max, nodes)),
@@ -74,12 +76,12 @@ class Publisher:
         return claims._replace(entries=self._room.fit(claims.entries, self._before, size - others, reserve))
 
     def room_beside(self, entries: int) -> int:
-        """How many entries of less importance this node may publish beside so many others."""
-        limits, (own, foreign) = self._store.limits, self._beside_ours()
+        """How many entries of less importance this node may publish beside so many others, as of the last :meth:`fit`."""
+        limits, (own, foreign) = self._store.limits, self._beside_ours
         shared = int(limits.entries_max * _SHARE_OF_STORE) - foreign
         return max(0, min(limits.own_keys_max - own - _RESERVED, shared) - entries)
 
-    def _beside_ours(self) -> tuple[int, int]:
+    def _count_beside_ours(self) -> tuple[int, int]:
         """How many entries that are not ours to write this node has, and how many the whole store has."""
         self._read_own()
         ours, total = len(self._before), int(self._store.metrics().get("store_entries", 0))
