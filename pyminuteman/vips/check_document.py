@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from itertools import groupby
 from typing import Any, Final
 
-from pyminuteman._util.urls import HIDDEN, hide_secrets
+from pyminuteman._util.urls import HIDDEN
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import Invalid, Place, as_table, get, short
 from pyminuteman.vips.health_check import SECRET_FIELDS, HealthCheck, InvalidHealthCheck, without_secrets
@@ -21,6 +21,8 @@ CHECK_KEYS: Final = frozenset({"kind", "statuses", "send_hex", "expect", "expect
 _STATUSES: Final = re.compile(r"([1-5])xx|([1-5]\d\d)(?: *- *([1-5]\d\d))?", re.ASCII | re.IGNORECASE)
 _STATUSES_MAX: Final = 500
 """As many as there are."""
+_COMMAND_MAX_CHARACTERS: Final = 1 << 16
+"""The time of shlex grows with the square of a word's length."""
 
 
 def read_check(value: object, place: Place) -> HealthCheck:
@@ -131,8 +133,12 @@ def _statuses(value: object, place: Place) -> set[int]:
 
 
 def _command(value: object, place: Place) -> object:
+    if not isinstance(value, str):
+        return value
+    if len(value) > _COMMAND_MAX_CHARACTERS:
+        raise Invalid(place, f"command has more than {_COMMAND_MAX_CHARACTERS:,} characters; write it as a list")
     try:
-        return shlex.split(value) if isinstance(value, str) else value
+        return shlex.split(value)
     except ValueError as error:
         raise Invalid(place, f"command cannot be split into words: {error}") from None
 
@@ -162,7 +168,11 @@ def plain_check(check: HealthCheck, *, secrets: bool = True) -> str | dict[str, 
 def _masked(value: bytes | str | tuple[tuple[str, str], ...]) -> object:
     if isinstance(value, tuple):
         return {name: HIDDEN for name, _ in value}
-    return HIDDEN if isinstance(value, bytes) else hide_secrets(value)
+    if isinstance(value, bytes):
+        return HIDDEN
+    # A path has no login. Nodes of all releases store and compare this text, so it must not change.
+    path, mark, _ = value.partition("?")
+    return f"{path}?{HIDDEN}" if mark else path
 
 
 def _ranges(statuses: frozenset[int]) -> list[int | str]:

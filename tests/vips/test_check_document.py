@@ -132,3 +132,16 @@ def test_the_library_refuses_wrong_values():
     ):
         with pytest.raises(InvalidVIPError, match=words):
             VIPSettings(**settings)
+
+
+@pytest.mark.parametrize(
+    ("path", "stored"),
+    [("/up?", "/up?***"), ("/mail:up?to=ann@home", "/mail:up?***"), ("/sip:ann@home", "/sip:ann@home"), ("//a:b", "//a:b")],
+)
+def test_a_path_is_stored_as_released_nodes_store_it(path, stored):
+    assert plain_check(HealthCheck("http", path=path), secrets=False) == {"kind": "http", "path": stored}
+
+
+def test_a_huge_command_is_refused_before_it_is_split():
+    with pytest.raises(Invalid, match="more than 65,536 characters"):
+        read_check({"kind": "exec", "command": "/bin/true '" + "x" * 65_536}, ())
