@@ -131,7 +131,7 @@ class StoreDatabase:
             raise StoreDatabaseError(f"{self._path}: {error}") from error
         if batch.states:
             with contextlib.suppress(sqlite3.Error):  # the batch is safe in the WAL
-                connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+                _empty_wal(connection)
 
     # -- internals -----------------------------------------------------------------------------------------------------
 
@@ -222,6 +222,15 @@ class StoreDatabase:
 
 _DAMAGE: Final = (sqlite3.DatabaseError, ValueError, TypeError, msgpack.UnpackException)
 """The exceptions raised by reading a damaged database."""
+
+
+def _empty_wal(connection: sqlite3.Connection) -> None:
+    """TRUNCATE waits for all readers, such as a backup, as long as the busy handler allows (sqlite3_wal_checkpoint_v2)."""
+    connection.execute("PRAGMA busy_timeout = 0")
+    try:
+        connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    finally:
+        connection.execute(f"PRAGMA busy_timeout = {_BUSY_SECONDS * 1000:.0f}")
 
 
 def _load(connection: sqlite3.Connection) -> Stored:

@@ -10,6 +10,8 @@ import sqlite3
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -315,3 +317,12 @@ def test_shared_values_do_not_depend_on_the_write_ahead_log(path: Path) -> None:
     with StoreDatabase(copy) as database:
         assert database.load().states == [(SET, a_state())]
         assert not database.loss
+
+
+def test_a_write_does_not_wait_for_a_backup(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pyminuteman.kv.persistence._BUSY_SECONDS", 3600)
+    with StoreDatabase(path) as database, ThreadPoolExecutor() as pool, closing(sqlite3.connect(path)) as backup:
+        backup.execute("BEGIN")
+        backup.execute("SELECT * FROM shared").fetchall()
+        pool.submit(database.write, Batch([], [(SET, pack_state(a_state()))])).result(timeout=20)
+        assert database.load().states == [(SET, a_state())]
