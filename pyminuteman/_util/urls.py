@@ -11,12 +11,15 @@ from typing import Final
 
 HIDDEN: Final = "***"
 _SCHEME: Final = re.compile(r"(?i)\s*(?:[\w.+-]+:\s*(?=https?:|tcp:))?(?:[\w.+-]+:)?//")
-_PATH: Final = re.compile(r"(?i)(?:https?:|unix:)?/(?!/)[^:?]*(?:\?|$)|(?:unix:)?///")
+_PATH: Final = re.compile(r"(?i)(?:https?:|unix:)?/(?!/)[^:?]*(?:\?|$)|(?:unix:)?///|\?[a-z-]+=")
+"""A place without a host: a path, or only options."""
 _AUTHORITY: Final = re.compile(r"[^/?#]*")
 _PLAIN_HOST: Final = re.compile(r"(?:.*@)?(?:\d+(?:\.\d+){3}|\[[0-9a-fA-F]*:[0-9a-fA-F:.]+\])(?::\d+)?|[a-z0-9.-]+\.[a-z]+")
 """An address, or a domain with neither a port nor a login. In ``ann.lee:12/x@host``, the port may be a password's beginning."""
 _NOT_A_PORT: Final = re.compile(r"(?s)^([^/?#:\[]*:)(?!\d*(?:[/?#,]|$)).+")
 _NEXT_URL: Final = re.compile(r",(?=https?://)")
+_FILE_OPTIONS: Final = re.compile(r"[?#&](?:token-file|password-file|ca|cert|key|socket)=/[^&:]*(?=&|$)")
+"""The paths of a systemd instance have an ``@``, as in ``/run/credentials/minuteman@blue.service/token``."""
 
 
 def hide_secrets(text: str) -> str:
@@ -57,8 +60,11 @@ def _split(url: str) -> tuple[str, str, str]:
     scheme = _beginning(_SCHEME, url)
     rest = url.removeprefix(scheme)
     authority = _beginning(_AUTHORITY, rest)
-    login, mark, _ = (authority if _PLAIN_HOST.fullmatch(authority) else rest).rpartition("@")
-    return scheme, login, rest.removeprefix(login + mark)
+    searched = authority
+    if not _PLAIN_HOST.fullmatch(authority):
+        searched = _FILE_OPTIONS.sub(lambda option: option[0].replace("@", "_"), rest)
+    end = searched.rfind("@") + 1
+    return scheme, rest[:end].removesuffix("@"), rest[end:]
 
 
 def _beginning(pattern: re.Pattern[str], text: str) -> str:

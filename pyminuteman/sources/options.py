@@ -162,7 +162,9 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
     # Other errors quote parts of the text, and cannot know that a part has been cut out of a password.
     logins = [] if kind_of(kind).is_path else logins_in(rest)
     cut_logins = [login for login in logins if re.search("[/?#,]", login)]
-    if _CUT_PASSWORD.search(text) or any(_ends_too_early(login, rest) for login in cut_logins):
+    # A document's URL is never shown in parts, and may well end in a VIP's name, such as web@docker:80.
+    ends_too_early = not kind_of(kind).is_url and any(_ends_too_early(login, rest) for login in cut_logins)
+    if ends_too_early or _CUT_PASSWORD.search(text):
         raise ConfigurationError(None, f"source {kind}: place", _HOW_TO_ESCAPE)
     try:
         return _parse(kind, text, rest)
@@ -189,7 +191,7 @@ def _parse(kind: str, text: str, rest: str) -> Source:
     if not (rest and place) and not kind_of(kind).has_default_place:
         raise spec.fail("place", f"there is nothing after {kind}:")
     if not is_url and "=" in place.partition("#")[2]:
-        raise spec.fail("place", f"options go after ?, not after # as in {short(hide_secrets(place))}")
+        raise spec.fail("place", "options go after ?, not after #")
     if not place.isprintable():
         raise spec.fail("place", f"{short(hide_secrets(place))} is not printable text")
     source = _create(spec)

@@ -2,9 +2,10 @@
 
 import pytest
 
-from pyminuteman._util.urls import hide_secrets, quotable
+from pyminuteman._util.urls import hide_secrets, logins_in, quotable
 from pyminuteman.config.description import describe
 from pyminuteman.config.document import read_config
+from pyminuteman.config.load import all_remarks
 from pyminuteman.plain.fields import short
 from pyminuteman.sources.tags import shown_value
 
@@ -35,7 +36,9 @@ def test_a_vips_name_is_no_login():
     ("place", "shown"),
     [
         ("consul:ann:pass@host:8500?datacenter=east", "consul:***@host:8500?datacenter=east"),
-        ("consul:http://host:8500?token-file=/run/a@b/token", "consul:http://***?***"),
+        ("consul:http://host:8500?datacenter=a@b", "consul:http://***?***"),
+        ("consul:http://host:8500?token-file=/run/a@b/token", "consul:http://host:8500?token-file=/run/a@b/token"),
+        ("http://ann:p@ss@host/v?key=x#socket=/run/a@b/s", "http://***@host/v?***#socket=/run/a@b/s"),
         ("file:/etc/a:b@c", "file:/etc/a:b@c"),
     ],
 )
@@ -50,3 +53,15 @@ def test_a_list_of_tables_is_not_quoted():
 
 def test_a_tags_long_login_is_hidden_before_the_tag_is_cut():
     assert shown_value("check", f"http://{'hush' * 100}@host/up") == "http://***@host/up"
+
+
+@pytest.mark.parametrize(
+    "place", ["http://host:8080/vips@2.json", "http://host:8080/vips?name=web@docker:80", "etcd:http://host:2379/vips@blue/"]
+)
+def test_a_harmless_at_sign_is_neither_refused_nor_called_a_password(place):
+    config = read_config({"node": {"bind": "127.0.0.1"}, "source": [{"name": "web", "place": place}]})
+    assert "password" not in str(all_remarks(config))
+
+
+def test_options_without_a_place_have_no_login():
+    assert logins_in("?context=admin@blue:6443") == []

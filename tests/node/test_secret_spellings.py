@@ -36,6 +36,7 @@ PLACES = [
     "http://{host}/vips?token={secret}",
     "HTTP://{login}@{host}/vips?team=7&token={secret}#interval=9",
     "{login}@{host}/vips",
+    "consul:http://{host}#token={quoted}",
     *(f"{kind}:{scheme}{{login}}@{{host}}/vips" for kind in KINDS for scheme in ("http://", "")),
     "mesos:http://{login}@{host},http://{login}@{host}?timeout=5",
 ]
