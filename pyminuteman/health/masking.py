@@ -11,7 +11,7 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import groupby, pairwise
+from itertools import pairwise
 from typing import Final
 from urllib.parse import unquote
 
@@ -29,8 +29,8 @@ def without_arguments(output: bytes, arguments: Sequence[str]) -> bytes:
         for spelling in _spellings(argument):
             for match in re.finditer(re.escape(os.fsencode(spelling)), output):
                 is_secret[match.start() : match.end()] = b"\1" * len(match[0])
-    runs = groupby(zip(output, is_secret, strict=True), key=lambda pair: pair[1])
-    return b"".join(HIDDEN.encode() if is_hidden else bytes(byte for byte, _ in run) for is_hidden, run in runs)
+    runs = re.finditer(b"\0+|\1+", is_secret)
+    return b"".join(HIDDEN.encode() if is_secret[run.start()] else output[run.start() : run.end()] for run in runs)
 
 
 def _spellings(argument: str) -> set[str]:
