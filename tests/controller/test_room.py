@@ -42,3 +42,8 @@ def test_vips_that_are_added_one_by_one_leave_the_reserve():
         wanted = wanted | entries(number, [80])
         published = room.fit(wanted, published, 200, 10)
     assert len(published) == 190
+
+
+def test_a_node_that_has_lost_its_entries_publishes_all_that_fit_before():
+    everything = entries("crowd", range(196))
+    assert Room().fit(everything, {}, 200, 10) == everything

@@ -4,6 +4,7 @@
 2. New VIPs leave a reserve free. A VIP that has been working may use half of it, so that its deploy can take several steps.
 3. The rest of the reserve is for the reports on drains and the results of checks.
 4. The reserve takes no room that the claims have had, as under a release without one. A VIP that has shrunk may grow back.
+5. A node without entries may have lost them, so it publishes all its claims if they fit at all.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Final
 from pyminuteman.controller.claims.entries import PREFIX, PREFIXES
 
 _RESERVE_MAX: Final = 50
+_RESERVE_MIN: Final = 3
 _SHRUNK_MAX: Final = 256
 
 
@@ -41,6 +43,8 @@ class Room:
         """The entries to publish, where there is room for ``size`` with the reserve."""
         were_cut, self.cut_short = set(self.cut_short), []
         if len(wanted) <= size - reserve:
+            return wanted
+        if len(wanted) <= size - _RESERVE_MIN and not any(key.startswith(PREFIXES) for key in published):
             return wanted
         freed = Counter(head_key(key) for key in published if key not in wanted and key.startswith(PREFIXES))
         new = _new_keys(wanted, published)
