@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
-from pyminuteman._util.urls import hide_secrets, logins_in
+from pyminuteman._util.urls import HIDDEN, hide_secrets, logins_in
 from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
@@ -34,12 +35,25 @@ def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
         _source(source) | ({} if secrets else {"place": _shown_place(source)}) for source in config.sources
     ]
     for health in (plain["health"], *(source["health"] for source in sources if "health" in source)):
-        check = health["check"]
-        if isinstance(check, HealthCheck):
-            health["check"] = plain_check(check, secrets=secrets)
-        elif check.lower().startswith("http"):
-            health["check"] = hidden(check)
+        if isinstance(health["check"], HealthCheck):
+            health["check"] = plain_check(health["check"], secrets=secrets)
+        if not secrets:
+            health["check"] = _shown_check(health["check"])
     return {**plain, "source": sources}
+
+
+def _shown_check(check: str | dict[str, Any]) -> str | dict[str, Any]:
+    if isinstance(check, str):
+        return hide_secrets(check) if check.lower().startswith("http") else _shown_program(check)
+    if "command" in check:
+        program, *arguments = check["command"]
+        return check | {"command": [_shown_program(program), *arguments]}
+    return check
+
+
+def _shown_program(text: str) -> str:
+    """What follows a blank in a program's path may have been meant as its arguments."""
+    return re.sub(r"(?s)(/\S*\s).+", rf"\1{HIDDEN}", text)
 
 
 def _source(source: SourceConfig) -> dict[str, Any]:

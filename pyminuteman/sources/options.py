@@ -39,6 +39,8 @@ _CUT_PASSWORD: Final = re.compile(r"://[^/?#@,:\[]*:(?!\d*(?:[/?#,]|$))[^/?#@]*[
 Its rest would be taken for a path or option.
 """
 _HOST_AND_PORT: Final = re.compile(r"[\w.:\[\]-]+:\d+(?:[/?#,]|$)")
+_CUT_AFTER_AT: Final = re.compile(r"[^/?#]*@[^/?#:@]*[/?#]")
+"""In ``ann:p@ss/word@host``, ``ss`` would be the host. A registry's real one has a port."""
 _HOW_TO_ESCAPE: Final = "in a password, write / as %2F, ? as %3F and # as %23, and a comma as %2C"
 
 
@@ -159,6 +161,8 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
     text = f"{kind}:{rest}" if colon else text
     if not colon or not load_kind(kind):
         raise ConfigurationError(None, "source", _unknown(text, kind))
+    if kind_of(kind).is_path and re.match(r"(?i)https?://.*[@?]", rest):  # a path is always shown whole
+        raise ConfigurationError(None, f"source {kind}: place", f"it is a URL, so leave {kind}: out")
     # Other errors quote parts of the text, and cannot know that a part has been cut out of a password.
     logins = [] if kind_of(kind).is_path else logins_in(rest)
     cut_logins = [login for login in logins if re.search("[/?#,]", login)]
@@ -178,9 +182,11 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
 
 
 def _ends_too_early(login: str, place: str) -> bool:
-    """Whether a URL's authority ends within this login, although a host and a port follow it."""
+    """Whether a URL's authority ends within this login, although the real host seems to follow it."""
     if not re.search("[/?#]", login):
         return False
+    if _CUT_AFTER_AT.match(login):
+        return True
     return _HOST_AND_PORT.match(place.partition(f"{login}@")[2]) is not None
 
 

@@ -167,8 +167,9 @@ class HealthCheck:
 
 
 def without_secrets(text: str) -> str:
-    """The text of a check for a message. It ends where a query, a table or an option begins, since those may hold a secret."""
-    return re.sub(r"(?s)(?:(?<=[{?])|(?<=\s-)).+", "...", quotable(text))
+    """The text of a check for a message. It ends where a query, a table or an argument begins, which may hold a secret."""
+    shown = re.sub(r"(?is)(exec:\s*\S+\s+)[^\s-].*", r"\1...", quotable(text))
+    return re.sub(r"(?s)(?:(?<=[{?])|(?<=\s-)).+", "...", shown)
 
 
 def _require(is_right: object) -> None:
