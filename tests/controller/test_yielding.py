@@ -102,6 +102,27 @@ async def test_a_node_that_restarts_without_its_registry_yields_too(tmp_path):
 
 
 @on_virtual_clock
+async def test_a_node_that_restarts_after_yielding_goes_on_yielding_until_it_can_read(tmp_path):
+    async with readers(2, tmp_path) as (cluster, (healthy, stopped)):
+        stopped.source.fail()
+        healthy.source.push([vip(WEB, *NEW, 24)])
+        await trio.sleep(15)
+        await stopped.stop()
+        blind = Node(2, Rig(), Registry())
+        blind.source.fail()
+        await cluster.boot(blind)
+        await trio.sleep(15)
+        healthy.source.push([vip(WEB, 23, 24)])
+        await all_have([healthy, blind], {23: 1, 24: 1}, seconds=10)
+        await healthy.stop()
+        await trio.sleep(80)
+        await all_have([blind], {23: 1, 24: 1})
+        blind.source.push([vip(WEB, *OLD, 24)])
+        await all_have([blind], {**OLD, 24: 1}, seconds=10)
+        assert "unread/web" not in blind.runner.store.own()
+
+
+@on_virtual_clock
 async def test_the_old_reading_does_not_return_when_the_last_reader_dies():
     async with readers(3) as (_, (*blind, healthy)):
         for node in blind:

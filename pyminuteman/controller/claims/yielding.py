@@ -83,8 +83,12 @@ class Yielding:
         for source in sources:
             if source.name not in summaries:
                 continue
-            last = before.get(source.name, summaries[source.name])
-            if source.is_unread and last.digest:
+            last = summaries[source.name]
+            is_unread = source.is_unread
+            if digest := self._unread_before_restart(source):
+                last, is_unread = last._replace(digest=digest), True
+            last = before.get(source.name, last)
+            if is_unread and last.digest:
                 self._unread[source.name] = last
                 may_mislead = last.lists_other_hosts and not self._newer(source.name)
                 entries[UNREAD + source.name] = last.digest.encode() + (_SHARED if may_mislead else b"")
@@ -92,6 +96,12 @@ class Yielding:
                 if self._supersedes(source, digest, is_delegated=source.name in delegated):
                     entries[SUPERSEDED + digest] = b""
         return entries
+
+    def _unread_before_restart(self, source: SourceSnapshot) -> str:
+        """The digest that the last run published. What is left of its claims may be a reading that no node has ever had."""
+        if source.state is not None:
+            return ""
+        return _digest_of(self._store.get(self._store.me, UNREAD + source.name) or b"")
 
     def _remember(self, present: dict[str, str], now: float) -> None:
         for digest in set(self._present.values()) - set(present.values()):
