@@ -10,7 +10,8 @@ from typing import Final, NamedTuple
 
 import trio
 
-from pyminuteman.health.checks import Check, CheckFailed, _CommandFailed, _Unreachable  # private, because that module is public
+# Some are private only because that module is public.
+from pyminuteman.health.checks import Check, CheckFailed, _CommandFailed, _TurnedAway, _Unreachable
 from pyminuteman.health.results import NOT_MADE, Obstacle, Result
 from pyminuteman.health.this_host import full_table, note_error
 
@@ -47,6 +48,8 @@ def failed(error: Exception, took_seconds: float) -> Attempt:
         return _unless_table_was_full(Attempt(error.result, str(error), took_seconds))
     if isinstance(error, _Unreachable):
         return Attempt(error.result, str(error), took_seconds, Obstacle.UNREACHABLE)
+    if isinstance(error, _TurnedAway):
+        return Attempt(error.result, str(error), took_seconds, Obstacle.TURNED_AWAY)
     if isinstance(error, CheckFailed):
         return Attempt(error.result, str(error), took_seconds)
     if isinstance(error, OSError):

@@ -26,6 +26,8 @@ class Obstacle(StrEnum):
 
     UNREACHABLE = "unreachable"
     """The refusal is the network's, as for a missing route or neighbour."""
+    TURNED_AWAY = "turned_away"
+    """The server did what servers do with a client whose address they do not allow: it answered 403, or hung up."""
     HOST_FAULT = "host_fault"
     """This host could not make the check."""
     STALL = "stall"
@@ -34,4 +36,4 @@ class Obstacle(StrEnum):
 
 def is_answer(failure: Result | None, obstacle: Obstacle | None) -> bool:
     """Whether a failure has come from the backend's host."""
-    return obstacle is None and failure in {Result.FAILED, Result.REFUSED}
+    return obstacle in {None, Obstacle.TURNED_AWAY} and failure in {Result.FAILED, Result.REFUSED}

@@ -11,7 +11,7 @@ import trio
 from pyminuteman import HealthCheck
 from pyminuteman.api.problems.checks import of_store_outage
 from pyminuteman.controller.status.reader import StatusReader
-from pyminuteman.health.checks import CheckFailed, HTTPCheck
+from pyminuteman.health.checks import CheckFailed, HTTPCheck, _TurnedAway
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.kv import StoreUnavailable
 from pyminuteman.kv.trio_driver import GossipStore
@@ -90,7 +90,7 @@ async def test_a_page_that_only_its_own_host_may_read_takes_no_backend_out(monke
     async def answer(check):
         await trio.lowlevel.checkpoint()
         if check.address != f"10.0.0.{HOST.get()}":
-            raise CheckFailed(f"{check.address}: answered 403")
+            raise _TurnedAway("forbidden")
 
     world = World(monkeypatch)
     monkeypatch.setattr(HTTPCheck, "run", answer)

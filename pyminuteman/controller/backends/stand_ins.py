@@ -7,8 +7,10 @@ the store alone would take backends out.
 from __future__ import annotations
 
 from pyminuteman.controller.backends.running_checks import CheckKey, Results
-from pyminuteman.health.monitor import Health
+from pyminuteman.health.checks import CommandCheck
+from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.results import Result
+from pyminuteman.health.wrapped import unwrapped
 
 
 class StandIns:
@@ -21,26 +23,28 @@ class StandIns:
 
     def __init__(self) -> None:
         self.are_wanted = False
-        self.checks: set[CheckKey] = set()
+        self.checks: dict[CheckKey, Target] = {}
         self.unanswered: set[CheckKey] = set()
 
-    def plan(self, checks: set[CheckKey]) -> None:
-        answered = self.checks - self.unanswered
-        self.checks, self.unanswered = checks, checks - answered
+    def plan(self, checks: dict[CheckKey, Target]) -> None:
+        answered = self.checks.keys() - self.unanswered
+        self.checks, self.unanswered = checks, checks.keys() - answered
 
     def counting(self, results: Results) -> Results:
         """The results of all checks, without those that do not count yet."""
         if not self.unanswered:
             return results
         for key in self.unanswered & results.keys():
-            if _has_answer(results[key]):
+            if _has_answer(self.checks[key], results[key]):
                 self.unanswered.remove(key)
         return {key: health for key, health in results.items() if key not in self.unanswered}
 
 
-def _has_answer(health: Health) -> bool:
+def _has_answer(target: Target, health: Health) -> bool:
     if health.has_passed:
         return True
-    if ": answered 403" in health.reason:  # a web server's own firewall, which says nothing about its health
+    if health.obstacle is not None:  # such as a web server's own firewall, which says nothing about its health
+        return False
+    if isinstance(unwrapped(target.check), CommandCheck):  # its failure does not tell whether it has reached the backend
         return False
     return health.failure is Result.FAILED
