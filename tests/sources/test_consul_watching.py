@@ -181,6 +181,21 @@ async def test_a_node_takes_critical_instances_out_unless_only_their_agents_are_
             assert used == ({11, 12, 13} if check == "serfHealth" else {13})
 
 
+@on_virtual_clock
+async def test_checks_that_have_not_run_since_their_agents_restart_do_not_empty_a_vip(tmp_path: Path) -> None:
+    consul = ConsulDouble()
+    instances = [consul.register("web", f"10.0.0.{host}", 80, tags=WEB) for host in (11, 12, 13)]
+    async with serving(consul._answer, tmp_path) as server, open_cluster() as cluster:
+        node = await cluster.start(ConsulSource("http://consul.invalid", http=server.http))
+        await trio.sleep(5)
+        for output, used in (("", 3), ("connection refused", 0)):
+            for instance in instances:
+                consul._rows["web"][instance]["Checks"] = [{"Type": "http", "Status": "critical", "Output": output}]
+            consul.stir()
+            await trio.sleep(2)
+            assert sum(node.kernel.weights().values()) == used
+
+
 @pytest.mark.parametrize(("keep_critical", "left"), [(False, {}), (True, {ONE: 0})])
 @on_virtual_clock
 async def test_a_halted_instance_stays_only_if_critical_ones_are_kept(tmp_path: Path, keep_critical: bool, left: dict) -> None:
@@ -201,3 +216,16 @@ async def test_a_change_elsewhere_costs_one_reading_and_abandons_no_query(tmp_pa
         consul.register("other", THREE)
         await trio.sleep(200)
         assert (len(server.asked("/web")), consul.waiting) == (1, 3)
+
+
+@on_virtual_clock
+async def test_a_short_drain_of_critical_instances_begins_soon(tmp_path: Path) -> None:
+    consul = ConsulDouble()
+    *failing, _ = [consul.register("web", f"10.0.0.{host}", 80, tags=(*WEB, "minuteman.drain=1")) for host in (11, 12, 13)]
+    async with serving(consul._answer, tmp_path) as server, open_cluster() as cluster:
+        node = await cluster.start(ConsulSource("http://consul.invalid", http=server.http))
+        await trio.sleep(5)
+        for instance in failing:
+            consul.set_status("web", instance, "critical")
+        await trio.sleep(6)
+        assert node.kernel.weights() == {13: 1}

@@ -22,6 +22,8 @@ _INDEX_MAX: Final = 2**64 - 1
 _SIDECAR: Final = "connect-proxy"
 _AGENT_CHECK: Final = "serfHealth"
 """It fails when an agent is silent, which proves nothing about the services on its node."""
+_CHECKS_WITH_OUTPUT: Final = ("http", "tcp", "udp", "grpc", "h2ping")
+"""These types always say why they have failed, unlike scripts and TTLs."""
 _ORDER: Final = {"passing": 0, "warning": 1, "critical": 2}
 
 
@@ -136,10 +138,19 @@ def read_halted(answer: object) -> frozenset[str]:
     halted: set[str] = set()
     for row in _list(answer, "the answer"):
         fields = _object(row, "an instance")
-        checks = [check for check in _checks(fields) if _object(check, "a check").get("CheckID") != _AGENT_CHECK]
+        checks = [check for check in _checks(fields) if _is_evidence(_object(check, "a check"))]
         if _worst(checks) == _ORDER["critical"]:
             halted.add(_where(fields))
     return frozenset(halted)
+
+
+def _is_evidence(check: Mapping[str, object]) -> bool:
+    if check.get("CheckID") == _AGENT_CHECK:
+        return False
+    if check.get("Type") in _CHECKS_WITH_OUTPUT:
+        # After an agent's restart, each check is critical until its first run ("Initial Health Check Status").
+        return bool(check.get("Output"))
+    return True
 
 
 @dataclass(frozen=True, slots=True)
