@@ -244,20 +244,24 @@ class EtcdClient:
     # -- watches --
 
     @asynccontextmanager
-    async def watch(self, prefix: bytes, start_revision: int) -> AsyncIterator[tuple[Watch, WatchAnswer]]:
+    async def watch(
+        self, prefix: bytes, start_revision: int, *, seconds: float = math.inf
+    ) -> AsyncIterator[tuple[Watch, WatchAnswer]]:
         """Watch a prefix from a revision (1 or more). Yield the watch and its first message.
 
-        The revision may be in the future. Deadlines apply only until the watch has started.
+        The revision may be in the future. Deadlines apply only until the watch has started. After ``seconds``, etcd ends it
+        with an error.
         """
         request = watch_request(prefix or b"\0", prefix_end(prefix), start_revision)
+        terms = dict(_REQUIRE_LEADER)
+        if seconds < math.inf:  # the gateway makes this the call's deadline (``AnnotateContext`` in grpc-gateway)
+            terms["grpc-timeout"] = f"{math.ceil(seconds * 1000)}m"
         async with AsyncExitStack() as stack:
 
             async def begin(client: HttpClient, name: str, headers: dict[str, str]) -> tuple[Watch, WatchAnswer]:
                 async with AsyncExitStack() as attempt:
                     answer = await attempt.enter_async_context(
-                        client.stream(
-                            "POST", "/v3/watch", body=request, headers={**headers, **_REQUIRE_LEADER}, timeout_seconds=math.inf
-                        )
+                        client.stream("POST", "/v3/watch", body=request, headers={**headers, **terms}, timeout_seconds=math.inf)
                     )
                     watch = Watch(answer.chunks(), name)
                     first_message = await watch.receive()
@@ -294,6 +298,9 @@ class EtcdClient:
             if self._current == at and count > 1:  # otherwise another request has already failed over
                 self._current = (at + 1) % count
                 self.failovers += 1
+        # A simple token contains a Raft index, and etcd does not answer before it has reached that (``isValidSimpleToken`` in
+        # ``auth/simple_token.go``). After a restore or a reinstallation, it may never do so.
+        self._token = ""
         if unusable == count:
             raise EtcdAnswerInvalid("; ".join(reasons))
         raise EtcdUnavailable("; ".join(reasons))

@@ -17,7 +17,7 @@ import pytest
 import trio
 import trustme
 
-from pyminuteman.etcd.client import EtcdClient
+from pyminuteman.etcd.client import EtcdClient, EtcdCredentials
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.sources.consul import audit
@@ -25,7 +25,7 @@ from pyminuteman.sources.consul.source import ConsulSource
 from pyminuteman.sources.docker import listening
 from pyminuteman.sources.etcd import EtcdSource
 from pyminuteman.testing.http_double import Reply, Request
-from tests.contracts.registries import HOST, REGISTRIES, Consul, Document, Etcd, Kubernetes, Proxy, Registry, entry
+from tests.contracts.registries import HOST, REGISTRIES, Consul, Document, Etcd, Kubernetes, Proxy, Registry, entry, send_json
 from tests.sources.unix_server import collecting, serving
 from tests.support.consul_server import real_consul
 from tests.support.etcd import needs_etcd, own_etcd, put
@@ -189,6 +189,41 @@ async def test_a_new_etcd_is_noticed_although_its_first_hundred_keys_are_the_sam
         read.proxy.stall()
         read.registry.fill(ports, VERSION)
         await read.has(ports)
+
+
+@pytest.mark.parametrize("hide_outage", [Proxy.stall, Proxy.cut])
+@on_virtual_clock
+async def test_a_large_etcd_is_read_again_only_if_it_has_not_ended_the_watch_itself(hide_outage, tmp_path) -> None:
+    ports = list(range(8001, 8111))
+    async with reading(Etcd(), tmp_path, ports) as read:
+        await trio.sleep(130)
+        counters = read.source.status.counters
+        assert (counters["readings"], counters["watches"], counters["failures"]) == (1, 3, 0)
+        ports[105] = 9001
+        hide_outage(read.proxy)
+        read.registry.fill(ports, VERSION)
+        await read.has(ports)
+
+
+@on_virtual_clock
+async def test_a_token_from_before_a_restore_of_etcd_is_given_up(tmp_path) -> None:
+    class WithLogin(Etcd):
+        def source(self, url, http):
+            return EtcdSource([url], "/vips/", http, EtcdCredentials("reader", tmp_path / "password"))
+
+        async def answer(self, request, reply):
+            if request.path == "/v3/auth/authenticate":
+                return await send_json(reply, {"token": str(self.version)})
+            if "authorization" not in request.headers:
+                return await send_json(reply, {"code": 3, "message": "etcdserver: user name is empty"}, 400)
+            if int(request.headers["authorization"]) > self.version:
+                await trio.sleep_forever()
+            return await super().answer(request, reply)
+
+    (tmp_path / "password").write_text("secret")
+    async with reading(WithLogin(), tmp_path) as read:
+        read.registry.fill(NEW, VERSION - 9)
+        await read.has(NEW)
 
 
 @on_virtual_clock

@@ -94,6 +94,14 @@ async def test_a_quiet_watch_is_opened_anew_and_misses_nothing(client: EtcdClien
 
 
 @pytest.mark.trio
+async def test_etcd_ends_a_watch_after_the_time_that_it_was_given(client: EtcdClient, prefix: bytes) -> None:
+    revision = await put(client, prefix, b"")
+    with trio.fail_after(PATIENCE_SECONDS), pytest.raises(EtcdError):
+        async with client.watch(prefix, revision + 1, seconds=0.2) as (watch, _):
+            await watch.receive()
+
+
+@pytest.mark.trio
 async def test_audits_read_all_of_it_again(client: EtcdClient, prefix: bytes) -> None:
     async with following(mirror_of(client, prefix, idle_seconds=0.01, audit_seconds=0.05)) as follower:
         await until_async(lambda: follower.mirror.readings >= 3)
