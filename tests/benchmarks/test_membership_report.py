@@ -37,7 +37,7 @@ def test_the_manual_shows_the_sizes_of_the_saved_runs() -> None:
     runs = [json.loads((BENCHMARK / "results" / name).read_text()) for name in ("size.json", "scaling.json")]
     assert of_sizes("doubts", *runs) == []
     assert (BENCHMARK / "results" / "size.md").read_text().endswith(of_sizes("markdown", *runs))
-    assert of_sizes("limits", *runs) in (ROOT / "docs" / "limits.md").read_text()
+    assert of_sizes("limits", *runs) in (ROOT / "docs/reference/sizing.md").read_text()
 
 
 def of_sizes(function: str, *runs: object) -> Any:
