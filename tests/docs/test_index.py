@@ -67,9 +67,22 @@ def test_the_vip_files_on_all_pages_are_valid() -> None:
 def test_the_code_of_the_guide_fits_the_column_of_the_site() -> None:
     guide = re.findall(r"(?m)^\d+\. \[.+?\]\((.+?)\)", INDEX.read_text())
     assert len(guide) > 10
-    for name in [INDEX.name, *guide]:
+    for name in [INDEX.name, "limits.md", "sources/README.md", *guide]:
         code = "".join(re.findall(r"(?ms)^ *```\w*\n(.*?)^ *```$", (INDEX.parent / name).read_text()))
         assert [line for line in code.splitlines() if len(line) > 88] == [], name
+
+
+def test_the_limits_stay_short() -> None:
+    assert len((ROOT / "docs/limits.md").read_text().split()) <= 800, "put a smaller limit on its feature's page"
+
+
+def test_the_pages_for_users_leave_earlier_releases_to_the_changelog() -> None:
+    _this, _previous, *earlier = re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())
+    for page in INDEX.parent.rglob("*.md"):
+        if page.parent.name == "internals":  # a format says which releases read it
+            continue
+        named = re.findall(r"\d+(?:\.\d+)+", prose(page))
+        assert set(named).isdisjoint(earlier), page
 
 
 def test_the_table_of_reasons_has_exactly_those_of_the_code() -> None:
