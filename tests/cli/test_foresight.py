@@ -154,7 +154,6 @@ TCP_API = 'api.tcp = "127.0.0.1:61421"\n'
         ("store.etcd", ETCD + 'store.etcd.ca = "FILE"'),
         ("store.etcd", ETCD + 'store.etcd.cert = "FILE"\nstore.etcd.key = "FILE"'),
         ("api.socket", 'api.socket = "FILE"'),
-        ("api.socket", 'api.socket = "FILE/api.sock"'),
         ("node.state_directory", 'node.state_directory = "FILE"'),
     ],
 )
@@ -169,3 +168,13 @@ def test_a_file_that_would_end_the_daemon_fails_the_check_once_it_is_there(tmp_p
     assert done.exit_code == 78
     assert f": {key}: " in done.stderr
     assert "the daemon would not start" in done.stdout
+
+
+@pytest.mark.parametrize(("name", "code"), [("c.toml/api.sock", 0), ("x" * 108, 0), ("link", 78)], ids=["file", "long", "link"])
+def test_a_bad_socket_fails_the_check_only_if_it_ends_the_daemon(tmp_path, name, code):
+    config = tmp_path / "c.toml"
+    config.write_text(f'node.bind = "127.0.0.1"\napi.socket = "{tmp_path / name}"')
+    (tmp_path / "link").symlink_to("api.sock")
+    done = CliRunner().invoke(root, ["check-config", "--config", str(config)])
+    assert done.exit_code == code
+    assert ": api.socket: " in done.stderr

@@ -6,6 +6,7 @@ A file that is missing or closed to this user is no mistake, since the configura
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -34,8 +35,17 @@ def start_mistakes(config: Configuration) -> Iterator[Remark]:
         yield from _try("store.etcd", partial(_load_certificates, etcd), etcd.ca, etcd.cert, etcd.key)
     yield from _about_directory("node.state_directory", config.node.state_directory)
     if api.socket is not None:
-        yield from _about_directory("api.socket", api.socket.parent)
         yield from _about_socket(api.socket)
+
+
+def start_warnings(config: Configuration) -> Iterator[Remark]:
+    """What would leave the daemon without its API. It serves its VIPs all the same."""
+    socket = config.api.socket
+    if socket is None:
+        return
+    yield from _about_directory("api.socket", socket.parent)
+    if len(bytes(socket)) > _SOCKET_PATH_MAX:
+        yield Remark("api.socket", f"the path of a socket can have at most {_SOCKET_PATH_MAX} bytes")
 
 
 def _try(key: str, read: Callable[[], object], *paths: Path | None) -> Iterator[Remark]:
@@ -62,7 +72,5 @@ def _about_directory(key: str, directory: Path) -> Iterator[Remark]:
 
 
 def _about_socket(path: Path) -> Iterator[Remark]:
-    if len(bytes(path)) > _SOCKET_PATH_MAX:
-        yield Remark("api.socket", f"the path of a socket can have at most {_SOCKET_PATH_MAX} bytes")
-    elif os.access(path, os.F_OK) and not path.is_socket():
+    if os.path.lexists(path) and not stat.S_ISSOCK(path.lstat().st_mode):  # the daemon follows no link there
         yield Remark("api.socket", f"{path} exists and is not a socket")

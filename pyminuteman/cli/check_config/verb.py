@@ -11,7 +11,7 @@ from pyminuteman._system.fips import require_blake2
 from pyminuteman._util.strings import counted
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.check_config.foresight import file_remarks, host_remarks
-from pyminuteman.cli.check_config.start_files import start_mistakes
+from pyminuteman.cli.check_config.start_files import start_mistakes, start_warnings
 from pyminuteman.cli.config_options import config_file, load, settings
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, err, out
@@ -43,7 +43,7 @@ def check_config_command(path: Path, overrides: dict[str, str], form: str, draft
     config = load(path, overrides)
     mistakes, warnings = file_remarks(config, draft)
     obstacles = list(start_mistakes(config)) if draft is None else []
-    remarks = (*all_remarks(config), *host_remarks(config), *warnings, *mistakes, *obstacles)
+    remarks = (*all_remarks(config), *host_remarks(config), *start_warnings(config), *warnings, *mistakes, *obstacles)
     code = exit_codes.CONFIGURATION if mistakes or obstacles else exit_codes.OK
     if form == "json":
         plain = {"version": 1, "config": describe(config), "remarks": [remark._asdict() for remark in remarks]}
