@@ -148,3 +148,15 @@ def test_the_service_of_a_former_floating_address_goes_like_a_closed_port(tmp_pa
         run.desired.put(vip.key, [Claim(vip)])
         assert run.sync().losses.held is None
     assert (ServiceKey.tcp("192.0.2.10", 80).packed in kernel.services) == stays
+
+
+def test_a_service_that_keepalived_may_have_taken_over_stays_for_good(tmp_path, monkeypatch, caplog):
+    kernel, vip = FakeKernel(), VIP.tcp("192.0.2.10", 80, BACKENDS)
+    for floating, has_vrrp in ((("192.0.2.10",), False), ((), True), ((), False)):
+        monkeypatch.setattr("pyminuteman.controller.kernel.sync.runs_vrrp", lambda answer=has_vrrp: answer)
+        run = Run(kernel, tmp_path / "ledger.json")
+        run.programmer.options = replace(run.programmer.options, floating=floating)
+        run.desired.put(vip.key, [Claim(vip)])
+        run.sync()
+        assert len(run.table.snapshot().destinations(ServiceKey.tcp("192.0.2.10", 80))) == len(BACKENDS)
+    assert caplog.text.count("keepalived may use them") == 1

@@ -1,4 +1,4 @@
-"""Reads which addresses this host's own programs connect from (Documentation/networking/proc_net_tcp.rst). Calls block."""
+"""Reads the sockets of this host's own programs (Documentation/networking/proc_net_tcp.rst). Calls block."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from pyminuteman.host.namespaces import in_namespace
 _UNCONNECTED: Final = frozenset({"06", "07", "0A"})
 """TCP_TIME_WAIT, TCP_CLOSE and TCP_LISTEN of include/net/tcp_states.h. UDP has the same numbers."""
 _IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
+_VRRP_PROTOCOLS: Final = frozenset({112, 51})
+"""VRRP, and the authentication header that may wrap it (RFC 2338, sections 5.2.4 and 5.3.6.3)."""
 
 
 def sources_in_use(netns: str | None) -> frozenset[str]:
@@ -26,6 +28,18 @@ def sources_in_use(netns: str | None) -> frozenset[str]:
         return frozenset(map(_decode, in_namespace(netns, _read)))
     except OSError as error:
         raise HostSetupError("addresses", f"the open sockets cannot be listed: {error}") from error
+
+
+def runs_vrrp() -> bool:
+    """Whether a program such as keepalived speaks VRRP here. A standby has its socket too, though not the address."""
+    for name in ("raw", "raw6"):
+        with suppress(OSError), Path("/proc/thread-self/net", name).open(encoding="ascii") as lines:
+            next(lines, None)  # the headings
+            for line in lines:
+                protocol = line.split()[1].partition(":")[2]  # it stands in the place of the local port (raw_sock_seq_show)
+                if int(protocol, 16) in _VRRP_PROTOCOLS:
+                    return True
+    return False
 
 
 def _read() -> set[str]:
