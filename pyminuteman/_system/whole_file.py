@@ -9,9 +9,14 @@ from pathlib import Path
 
 
 def write_whole(
-    path: Path, content: bytes, *, overwrite: bool = True, hand_over: Callable[[int, Path], None] | None = None
+    path: Path,
+    content: bytes,
+    *,
+    overwrite: bool = True,
+    durable: bool = True,
+    hand_over: Callable[[int, Path], None] | None = None,
 ) -> None:
-    """Write a file atomically and durably, with mode 0600.
+    """Write a file atomically, with mode 0600. Unless it is ``durable``, a power cut may damage it.
 
     ``hand_over`` sets the new file's owner, given its descriptor. By default the old owner is kept, if permitted.
 
@@ -27,7 +32,8 @@ def write_whole(
             (hand_over or _keep_owner)(descriptor, path)
             file.write(content)
             file.flush()
-            os.fsync(descriptor)
+            if durable:
+                os.fsync(descriptor)
         if overwrite:
             fresh.replace(path)
         else:
@@ -35,6 +41,8 @@ def write_whole(
     finally:
         with contextlib.suppress(OSError):
             fresh.unlink()
+    if not durable:
+        return
     directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(directory)  # for the new name

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyminuteman._system.state_files import newest, read_state, write_state
+from pyminuteman._system.whole_file import write_whole
 from pyminuteman.host.boot import boot_id
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import keep_owner, name_of
@@ -173,10 +174,13 @@ class Journal:
             "changes": {key: steps for key, steps in self._changes.items() if steps},
         }
         try:
-            write_state(self.path, json.dumps(document, indent=1, sort_keys=True).encode(), hand_over=keep_owner)
+            self._save(self.path, json.dumps(document, indent=1, sort_keys=True).encode())
         except OSError as error:
             hint = "create the state directory, and let this user write to it"
             raise HostSetupError("journal", f"{self.path} cannot be written: {error.strerror}", hint) from error
+
+    def _save(self, path: Path, content: bytes) -> None:
+        write_state(path, content, hand_over=keep_owner)
 
 
 class NamespaceJournal(Journal):
@@ -185,15 +189,15 @@ class NamespaceJournal(Journal):
     def __init__(self, path: Path) -> None:
         super().__init__()
         self.path = path
-        self._changes = self._read(looking=False)
+        self._changes = self._read(looking=True)  # a damaged one is from before a power cut, which ended its container
 
     def _refresh(self) -> None:
         """No other process writes this file."""
 
-    def _write(self) -> None:
+    def _save(self, path: Path, content: bytes) -> None:
         # A new container needs its VIPs on a full disk too. The ledger beside this file reports the fault.
-        with contextlib.suppress(HostSetupError):
-            super()._write()
+        with contextlib.suppress(OSError):
+            write_whole(path, content, durable=False, hand_over=keep_owner)  # it would wait for the disk at each step
 
 
 def check_journal(directory: Path) -> Finding:

@@ -12,7 +12,7 @@ import pytest
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.journal import FILE_NAME, Journal, check_journal, namespace_id
+from pyminuteman.host.journal import FILE_NAME, Journal, NamespaceJournal, check_journal, namespace_id
 from pyminuteman.host.steps import run_steps, undo_steps
 
 
@@ -185,3 +185,12 @@ def test_a_journal_that_was_damaged_once_keeps_what_others_write_later(tmp_path:
     Journal(tmp_path).remember("1", "doctor", {"c": "0"})
     daemon.remember("1", "third", {"d": "0"})
     assert Journal(tmp_path).steps("1") == ["doctor", "first", "second", "third"]
+
+
+def test_a_new_container_does_not_wait_for_the_disk(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: pytest.fail("it waits"))
+    path = tmp_path / "7.journal"
+    path.touch()  # as after a power cut
+    NamespaceJournal(path).remember("7", "device", {"vips": "absent"})
+    assert NamespaceJournal(path).recall("7", "device") == {"vips": "absent"}
+    assert not caplog.records
