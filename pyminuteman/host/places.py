@@ -79,7 +79,9 @@ class Places:
         if not self._recall(ADDRESS_STEP):
             for step in (_USED, _FOUND, _MANAGED):  # the undo of an older release leaves them
                 self._journal.forget(namespace, step)
-            before = dict.fromkeys(sorted(addresses.present()), "there")
+            before: dict[str, str] = {}
+            if place.mode is not Announce.INSIDE:  # those routes are ours, and releases up to 0.7.0 kept no journal of them
+                before = dict.fromkeys(sorted(addresses.present()), "there")
             self._write([place], {place: frozenset(before)})
             self._journal.remember(namespace, ADDRESS_STEP, {"mode": place.mode.name, **before})
         if str(place) in self._recall(_USED):

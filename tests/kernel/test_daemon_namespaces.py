@@ -19,7 +19,10 @@ from typing import Any
 import pytest
 
 from pyminuteman.api.client import DaemonClient
+from pyminuteman.host.interfaces.sockets import runs_vrrp
+from pyminuteman.host.journal import Journal
 from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import IPVSTable, Scope
 from tests.support.kernel import ip
@@ -346,3 +349,27 @@ def test_a_changed_setting_leaves_nothing_in_a_container(daemon, containers):
         restart_with('announce = "none"')
         until(lambda: not devices(), "the new device goes too")
         assert "proto 77" not in shown("route", "show", "table", "all")
+
+
+def test_routes_from_before_the_journal_leave_the_old_device_too(containers):
+    blue, _ = containers
+    kept = Journal()
+    for device, journal in (("vips0", Journal()), ("vips0", kept), ("vips1", kept)):
+        with HostSetup(HostSettings(announce="inside", device=device), netns=blue.path, journal=journal) as setup:
+            setup.set_up()
+            setup.before_ipvs([VIP], [])
+            setup.after_ipvs([VIP], [])
+    routes = subprocess.check_output(["ip", "-n", blue.name, "route", "show", "table", "local", VIP], text=True)
+    assert "vips1" in routes
+    assert "vips0" not in routes
+
+
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
+def test_vrrp_is_seen_only_in_its_own_namespace(containers, family):
+    blue, _ = containers
+    with (
+        in_namespace(blue.path, lambda: socket.socket(family, socket.SOCK_RAW, 112)),
+        socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP),
+    ):
+        assert in_namespace(blue.path, runs_vrrp)
+        assert not runs_vrrp()
