@@ -66,6 +66,7 @@ def test_many_vips_get_advice_that_is_no_failure(services: list[ServiceKey], par
     found = finding_for(services, parts)
     assert (found.severity, found.fixable) == (Severity.INFO, False)
     assert "100 VIPs and tries them one by one" in found.what
+    assert "even those that go to no VIP" in found.what
 
 
 @pytest.mark.parametrize(

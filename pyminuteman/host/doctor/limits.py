@@ -66,8 +66,9 @@ _WHY_IDLE: Final = (
 IPTABLES_MANY_VIPS: Final = 100
 """From about here on, a new connection costs more through iptables' rules than through HAProxy. At 300 its cost has doubled."""
 _WHY_IPTABLES: Final = (
-    "iptables has several rules for each VIP, and tries them one by one. With 300 VIPs, a new connection takes twice the "
-    "processor time that it takes with one. nftables looks VIPs up in sets"
+    "iptables has several rules for each VIP, and tries them one by one. With 300 VIPs, a new connection to one of them takes "
+    "twice the processor time that it takes with one. With 1,000, a connection to the host's own address takes more than "
+    "twice as much too. nftables looks VIPs up in sets"
 )
 _WHY_SHARED: Final = (
     "if a client reaches one backend through two VIPs from the same source port, IPVS gives all replies to one of the two "
@@ -228,7 +229,7 @@ def check_iptables(parts: Parts, netns: str | None = None) -> Finding | None:
     what = f"iptables has rules for {counted(count, 'VIP')}"
     if count < IPTABLES_MANY_VIPS:
         return Finding("limits.iptables", Severity.OK, what, _WHY_IPTABLES)
-    what += " and tries them one by one, which slows down every new connection to a VIP"
+    what += " and tries them one by one, which slows down new connections, even those that go to no VIP"
     return Finding("limits.iptables", Severity.INFO, what, _WHY_IPTABLES, _way_to_nftables(parts, netns))
 
 

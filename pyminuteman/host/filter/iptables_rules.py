@@ -11,10 +11,11 @@ catch-all rule is used, after a RETURN for each foreign address. Needs ``net.ipv
 
 **guard**: first in filter's INPUT, which is in LOCAL_IN at priority 0 and so *before* IPVS (98 and 99). A VIP service must
 therefore be listed before IPVS serves it. No table can REJECT after IPVS: security (50) runs before it too, and nat (100) may
-not reject. Rules are searched linearly, but only for new connections to a VIP: doctor advises nftables for many services. The
-services of others at our addresses must be listed too, by their ports or firewall marks.
+not reject. The services of others at our addresses must be listed too, by their ports or firewall marks.
 
 At an address that is not ours alone, bypass and masquerade match the *shared* services one by one.
+
+Rules are searched linearly, for new connections that go to no VIP too. So doctor advises nftables for many services.
 """
 
 from __future__ import annotations
