@@ -164,6 +164,11 @@ def test_icmp_errors_are_logged_only_for_udp_services_of_that_version(version: i
     assert [errors(), errors(4 + 6 - version), errors(version)] == [(0, 0), (0, 0), (1, 3)]
 
 
+@pytest.mark.parametrize(("address", "version"), [("11.0.0.1", "4"), ("fd01::1", "6")])
+def test_an_ip_version_without_services_has_no_rules(address: str, version: str) -> None:
+    assert set(re.findall(r"@[a-z]+(\d)", rules.nft_install(0, {(address, 80)}))) == {version}
+
+
 def test_slots_share_no_label_and_no_log_group() -> None:
     texts = [rules.nft_install(slot, SERVICES) for slot in rules.SLOTS]
     labels = [int(label) for text in texts for label in set(re.findall(r"ct label set (\d+)", text))]
