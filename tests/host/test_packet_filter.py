@@ -18,11 +18,13 @@ from pyminuteman.host.filter import nft_table
 from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine, VIPFirewall, choose
 from pyminuteman.host.filter.sets import Listed, Parts
 from pyminuteman.host.filter.step import FirewallStep
+from pyminuteman.host.findings import Severity
 from pyminuteman.host.journal import Journal
 from pyminuteman.ipvs import ServiceKey
 from tests.support import host_namespaces
 from tests.support.host_namespaces import Greeter, own_namespace
 from tests.support.kernel import ip
+from tests.support.older_tables import go_back_to
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 
@@ -172,6 +174,28 @@ def test_the_daemons_first_update_ends_catch_all_masquerade(engine: Engine) -> N
     assert engine.read(Parts()) == ALL
 
 
+def test_sets_that_come_into_use_are_no_damage(firewall: VIPFirewall) -> None:
+    ipv4 = Listed.of([], [WEB])
+    for content in ipv4, ALL, Listed(shared=ALL.ports), ipv4:
+        assert firewall.set_to(content)
+        assert not firewall.audit()
+    assert not firewall.was_damaged
+
+
+def test_the_table_of_an_older_version_is_neither_an_error_nor_damage() -> None:
+    nft, parts = NftEngine(), Parts(clamp=True)
+    if reason := nft.probe(parts):
+        pytest.skip(f"nft does not work on this kernel: {reason}")
+    nft.install(ALL, parts)
+    go_back_to("0.7.0")
+    step = FirewallStep(Journal(), "nft", parts)
+    finding = step.check()
+    assert (finding.severity, finding.fixable) == (Severity.WARNING, True)
+    step.apply()
+    assert nft.read(parts) == ALL
+    assert not step.firewall.was_damaged
+
+
 def test_listed_vips_survive_a_reinstall(firewall: VIPFirewall) -> None:
     firewall.set_to(ALL)
     if firewall.engine.name == "nft":
@@ -314,7 +338,7 @@ def test_a_saved_ruleset_loads_after_the_chain_of_an_earlier_release_is_replaced
         load = [tool("nft"), "-f", "/proc/self/fd/0"]
         return subprocess.run(load, input=b"flush ruleset\n" + saved, capture_output=True, check=False).returncode
 
-    content = Listed(ALL.addresses, ALL.ports, all_but=frozenset({OTHER}))  # the form that has every chain and set
+    content = Listed(ALL.addresses, ALL.ports, frozenset({OTHER}), shared=ALL.ports)  # the form that has every rule and set
     released = json.loads(json.dumps(nft_table.install(content, parts)).replace('"masquerading"', '"masquerade"'))
     with monkeypatch.context() as patch:
         patch.setattr(nft_table, "install", lambda *_: released)
