@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 
+from benchmarks.guests import failure
 from pyminuteman import __version__
 from pyminuteman.host.filter.firewall import NftEngine
 from pyminuteman.host.filter.sets import Parts
@@ -23,10 +24,9 @@ def balancer_in_guest() -> dict[str, str]:
         sys.exit(reason)
     done = run_in_guest([sys.executable, "-m", "benchmarks.balancer"], rw=[], cwd=str(_ROOT), timeout=_PROBE_SECONDS)
     if done.returncode:
-        cause = done.stderr.decode(errors="replace") or done.console
         sys.exit(
             "This benchmark measures nftables, which does not work in the guest. Run `tools/install.sh bench` to build it.\n"
-            f"The guest said: {cause.strip()[-1000:]}"
+            + failure(done.returncode, done.console, done.stderr)
         )
     return {"version": __version__, "packet_filter": "nftables"}
 

@@ -11,6 +11,7 @@ looks.
 
 from __future__ import annotations
 
+import select
 import subprocess
 import sys
 import time
@@ -20,6 +21,7 @@ from typing import Self
 from pyminuteman.ipvs import NetlinkBackend, NoSuchService, ServiceKey
 
 PAUSE_SECONDS = 0.001
+PATIENCE_SECONDS = 300.0
 
 
 class Poller:
@@ -49,8 +51,11 @@ class Poller:
         self._process.stdin.write("\n" if for_ready is None else f"{int(for_ready)}\n")
 
     def seen(self) -> float:
-        """When that was."""
+        """When that was; TimeoutError if it does not happen. Call it once after each `look`."""
         assert self._process.stdout is not None
+        readable, _, _ = select.select([self._process.stdout], [], [], PATIENCE_SECONDS)
+        if not readable:
+            raise TimeoutError(f"the measured program has stopped working: the kernel had no change for {PATIENCE_SECONDS:g} s")
         return float(self._process.stdout.readline())
 
 

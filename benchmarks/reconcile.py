@@ -36,6 +36,7 @@ import report  # noqa: E402
 from machine import machine  # noqa: E402
 from workloads import TRACED, WORKLOADS, Table, Workload, read_back  # noqa: E402
 
+from benchmarks.guests import failure  # noqa: E402
 from pyminuteman.testing.kernel_guest import Guest, GuestUnavailableError, forwarded_environment  # noqa: E402
 from pyminuteman.testing.network_namespace import why_no_host_ipvs  # noqa: E402
 
@@ -299,7 +300,7 @@ def measure(options: argparse.Namespace, limit: str) -> dict[str, Any]:
     reason = why_no_host_ipvs()
     if reason is None and not options.guest:
         done = subprocess.run([*command, "--limit", limit], stdout=subprocess.PIPE, check=False, env=forwarded_environment())
-        output, code, guest = done.stdout, done.returncode, False
+        output, code, in_guest = done.stdout, done.returncode, False
     else:
         say(f"in a guest: {reason or 'as asked'}")
         out = bytearray()
@@ -311,13 +312,12 @@ def measure(options: argparse.Namespace, limit: str) -> dict[str, Any]:
             timeout=None,
             files={"limit": Path(limit).read_bytes()},
         )
-        code = guest.run(out.extend)
-        output, guest = bytes(out), True
-        if code:
-            say(guest.console.decode(errors="replace")[-4000:])
+        if code := guest.run(out.extend):
+            sys.exit(failure(code, guest.console))
+        output, in_guest = bytes(out), True
     if code:
         sys.exit(f"the benchmark ended with status {code}")
-    return json.loads(output) | {"guest": guest}
+    return json.loads(output) | {"guest": in_guest}
 
 
 def machine_and_versions() -> dict[str, Any]:

@@ -19,6 +19,7 @@ sys.path.insert(0, str(HERE.parents[1]))
 from benchmarks.balancer import balancer_in_guest  # noqa: E402
 from benchmarks.cycle import report  # noqa: E402
 from benchmarks.cycle.program import PROGRAMS  # noqa: E402
+from benchmarks.guests import failure  # noqa: E402
 from benchmarks.machine import load, machine  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
@@ -36,6 +37,8 @@ def measure(python: Path, program: str, kernel: str, backends: int, cycles: int)
     command = [str(python), "-I", str(HERE / "program.py"), program, kernel, str(backends), str(cycles)]
     if kernel == "real":  # never this host's own, because a node sets its host up
         done = run_in_guest(command, mem="2G", rw=[], ro=[str(python.parents[2])], cwd=str(HERE), timeout=PATIENCE_SECONDS)
+        if done.returncode:
+            sys.exit(f"{' '.join(command)} failed.\n{failure(done.returncode, done.console, done.stderr)}")
     else:
         done = subprocess.run(command, capture_output=True, check=False, timeout=PATIENCE_SECONDS)
     if done.returncode:

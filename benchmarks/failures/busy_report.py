@@ -8,13 +8,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks.failures.layout import REQUESTS_PER_SECOND
-from benchmarks.failures.report import origins
+from benchmarks.failures.report import origins, stopped
 from benchmarks.tables import report, table, write_page
 
 RESULTS = Path(__file__).resolve().parent / "results/busy.json"
 PAGE = RESULTS.with_suffix(".md")
 
 FAULTS = {"failover": "a failover", "killed": "a backend is killed", "frozen": "a backend freezes"}
+TITLES = {"ours": "ours", "haproxy": "HAProxy"}
 WAITING = 100
 REST_SECONDS, FAULT_SECONDS = 45, 10
 
@@ -45,9 +46,18 @@ def figures(lane: Mapping[str, Any]) -> dict[str, str]:
     return rows
 
 
+def warnings(rows: Mapping[str, Any]) -> list[str]:
+    found = []
+    for entries, row in rows.items():
+        for name, lane in row["lanes"].items():
+            for fault in FAULTS:
+                found += stopped(fault, f"{TITLES[name]} with {int(entries):,} entries", lane[fault])
+    return [f"**{warning}**" for warning in found]
+
+
 def markdown(data: Mapping[str, Any]) -> str:
     columns = {}
-    for name, title in {"ours": "ours", "haproxy": "HAProxy"}.items():
+    for name, title in TITLES.items():
         for entries, row in data["scenarios"].items():
             columns[f"{title}, {int(entries):,}"] = figures(row["lanes"][name])
     rows = ([what, *(column[what] for column in columns.values())] for what in next(iter(columns.values())))
@@ -55,7 +65,8 @@ def markdown(data: Mapping[str, Any]) -> str:
         f"Each fault is measured for {FAULT_SECONDS} s, with {REQUESTS_PER_SECOND} requests a second in each lane. "
         f"The rest lasts {REST_SECONDS} s. Each size is one run."
     )
-    return "\n\n".join([table(["with so many other entries", *columns], rows), legend, *origins(data["scenarios"])]) + "\n"
+    overview = table(["with so many other entries", *columns], rows)
+    return "\n\n".join([overview, legend, *warnings(data["scenarios"]), *origins(data["scenarios"])]) + "\n"
 
 
 def save(data: Mapping[str, Any], page: Path = PAGE) -> None:

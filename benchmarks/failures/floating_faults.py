@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
 from time import sleep
@@ -12,7 +11,6 @@ from time import sleep
 from benchmarks.failures.layout import HOLDER
 from benchmarks.failures.scenarios import gossip_blocked
 from benchmarks.failures.stage import Stage
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 
 _RESTART_SECONDS = 1.0
 _VRRP = 112  # its IP protocol number
@@ -21,10 +19,6 @@ _VRRP = 112  # its IP protocol number
 class FloatingStage(Stage):
     """A stage whose nodes also run keepalived, each from the file `keepalived.conf` in its directory."""
 
-    def __init__(self, cluster: DaemonCluster) -> None:
-        super().__init__(cluster)
-        self._keepaliveds: dict[int, subprocess.Popen[bytes]] = {}
-
     def start_keepalived(self, host: int) -> None:
         directory = self.cluster.directory(host)
         command = ["keepalived", "--dont-fork", "--vrrp", f"--use-file={directory}/keepalived.conf"]
@@ -32,20 +26,13 @@ class FloatingStage(Stage):
             path = directory / f"keepalived.{option}"
             path.unlink(missing_ok=True)  # left by one that was killed
             command.append(f"--{option}={path}")
-        self._keepaliveds[host] = self.cluster.namespaces.start(host, command, start_new_session=True)
+        self.keepaliveds[host] = self.cluster.namespaces.start(host, command, start_new_session=True)
 
     def kill_keepalived(self, host: int) -> None:
         """Kills both of its processes, so that neither can say goodbye."""
-        process = self._keepaliveds.pop(host)
+        process = self.keepaliveds.pop(host)
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()
-
-    def check_processes(self) -> None:
-        """Raises if a daemon or a keepalived has ended that no fault ended."""
-        _ = self.cluster.running
-        for host, process in self._keepaliveds.items():
-            if process.poll() is not None:
-                raise RuntimeError(f"keepalived ended with {process.returncode} on n{host}")
 
 
 @dataclass(frozen=True)

@@ -57,12 +57,13 @@ def set_up_host(cluster: DaemonCluster, lane: Lane) -> None:
             Path("/proc/sys/net/ipv4/vs", name).write_text("1")
 
 
-def start_keepalived(cluster: DaemonCluster, configuration: str) -> None:
-    lane = LANES["keepalived"]
+def start_keepalived(stage: Stage, configuration: str) -> None:
+    cluster, lane = stage.cluster, LANES["keepalived"]
     path = cluster.directory(lane.host) / "keepalived.conf"
     path.write_text(configuration)
     set_up_host(cluster, lane)
-    cluster.namespaces.start(lane.host, ["keepalived", "--dont-fork", "--check", f"--use-file={path}"])
+    command = ["keepalived", "--dont-fork", "--check", f"--use-file={path}"]
+    stage.keepaliveds[lane.host] = cluster.namespaces.start(lane.host, command)
 
 
 def prepare(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> bool:
@@ -74,7 +75,7 @@ def prepare(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> bool:
     if "haproxy" in lanes:
         start_haproxy(cluster, LANES["haproxy"], backends, checked=scenario.checked)
     if "keepalived" in lanes:
-        start_keepalived(cluster, peers.keepalived(backends, checked=scenario.checked))
+        start_keepalived(stage, peers.keepalived(backends, checked=scenario.checked))
     daemons = start_daemons(cluster, scenario, backends)
     tables = [(host, LANES[name].address) for host in daemons for name in OURS]
     if "keepalived" in lanes:
@@ -135,7 +136,7 @@ def play(stage: Stage, scenario: Scenario, lanes: Mapping[str, Lane]) -> dict[st
                 request.accepted = request.port in reached
         more = {"held_cut": seen.held_cut, "late_seconds": round(seen.late_seconds, 2)}
         figures[name] = tally(seen.requests, fault, end) | more
-    _ = stage.cluster.running  # raises if a daemon has ended that no scenario ended
+    stage.check_processes()
     return figures
 
 

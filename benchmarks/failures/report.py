@@ -91,6 +91,13 @@ def details(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES) -> str:
     return table(heading, lines)
 
 
+def stopped(name: str, title: str, figures: Row) -> list[str]:
+    """A warning if a lane served nothing at the end, although every scenario ends with a working backend."""
+    if not figures.get("stopped_serving"):  # results of older runs lack it
+        return []
+    return [f"In `{name}`, {title} had stopped serving: no request of the last {LAST_SECONDS:g} s was answered."]
+
+
 def doubts(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES, *, late_seconds: float = _LATE_SECONDS) -> list[str]:
     """What a reader must know before believing a row."""
     found = []
@@ -104,6 +111,8 @@ def doubts(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES, *, late_s
             for lane, figures in row["lanes"].items()
             if figures["failed_before"]
         ]
+        for lane, figures in row["lanes"].items():
+            found += stopped(name, lanes[lane].title, figures)
     return found
 
 

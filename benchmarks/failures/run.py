@@ -34,6 +34,7 @@ from benchmarks.failures.layout import (  # noqa: E402
     SLOW_START,
 )
 from benchmarks.failures.scenarios import SCENARIOS  # noqa: E402
+from benchmarks.guests import failure  # noqa: E402
 from benchmarks.machine import machine  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
@@ -65,9 +66,7 @@ def measure(seconds: float, module: str, *words: str) -> dict[str, Any]:
         timeout=seconds + _SET_UP_SECONDS,
     )
     if done.returncode:
-        raise RuntimeError(
-            f"the guest ended with {done.returncode}: {(done.stderr.decode(errors='replace') or done.console)[-3000:]}"
-        )
+        raise RuntimeError(failure(done.returncode, done.console, done.stderr))
     return json.loads(done.stdout) | {"machine": machine(), "balancer": balancer}
 
 

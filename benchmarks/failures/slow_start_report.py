@@ -17,6 +17,7 @@ from benchmarks.tables import report, table, write_page
 
 RESULTS = HERE / "results" / "slow_start.json"
 PAGE = RESULTS.with_suffix(".md")
+_SILENT_SECONDS = 3  # a client that is merely late can leave one or two seconds empty
 _AFTER_RAMP = RAMP_SECONDS + 10
 _EDGES = (*range(0, _AFTER_RAMP, 5), *range(_AFTER_RAMP, 140, 20), *range(140, 170, 5), 170, 190, SECONDS_AFTER_JOINING)
 """The intervals are short during the ramp, and after the counts of a flood under `wlc` have expired."""
@@ -43,6 +44,18 @@ def changes(schedulers: Sequence[str | None]) -> str:
     return ", ".join(f"`{name}` from {second} s" for second, name in runs) or "-"
 
 
+def warnings(lanes: Mapping[str, Row]) -> list[str]:
+    found = []
+    for name, figures in lanes.items():
+        silent = [second for second, count in enumerate(figures["answered"]) if not count]
+        if len(silent) >= _SILENT_SECONDS:
+            found.append(
+                f"**{SLOW_START_LANES[name].title} stopped serving after {silent[0]} s, and answered nothing for "
+                f"{len(silent)} s in all. Do not compare its figures.**"
+            )
+    return found
+
+
 def markdown(data: Mapping[str, Any]) -> str:
     lanes = [data["lanes"][name] for name in SLOW_START_LANES]
     rows = [[f"{start} to {end}", *(percent(share(lane, start, end)) for lane in lanes)] for start, end in pairwise(_EDGES)]
@@ -52,7 +65,7 @@ def markdown(data: Mapping[str, Any]) -> str:
         ["failed requests in the whole run", *(f"{lane['failed']:,}" for lane in lanes)],
     ]
     heading = ["seconds after the newcomer starts", *(lane.title for lane in SLOW_START_LANES.values())]
-    return "\n\n".join([table(heading, rows), *origins({"": data})]) + "\n"
+    return "\n\n".join([table(heading, rows), *warnings(data["lanes"]), *origins({"": data})]) + "\n"
 
 
 def save(data: Mapping[str, Any], page: Path = PAGE) -> None:

@@ -6,6 +6,7 @@ import json
 import multiprocessing
 import os
 import signal
+import subprocess
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -25,6 +26,8 @@ class Stage:
         self.cluster = cluster
         self.notes: dict[str, int] = {}
         """Figures that a day takes by itself, for its row."""
+        self.keepaliveds: dict[int, subprocess.Popen[bytes]] = {}
+        """By host. The kernel goes on serving when one ends, so no client would notice."""
         self._backends: dict[int, int] = {}
         self._macs: dict[int, str] = {}
 
@@ -49,6 +52,13 @@ class Stage:
         self.cluster.panic([host])
         if host in self._backends:
             os.kill(self._backends.pop(host), signal.SIGKILL)
+
+    def check_processes(self) -> None:
+        """Raises if a daemon or a keepalived has ended that no fault ended."""
+        _ = self.cluster.running
+        for host, process in self.keepaliveds.items():
+            if process.poll() is not None:
+                raise RuntimeError(f"keepalived ended with {process.returncode} on n{host}")
 
     # The network
 

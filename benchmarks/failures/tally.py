@@ -50,6 +50,7 @@ def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, An
         "errors": dict(Counter(request.error for request in failed)),
         "last_failure_seconds": None if last is None else round(max(0.0, last - fault), 1),
         "to_the_end": last is not None and last > max(fault, end - LAST_SECONDS),
+        "stopped_serving": all(request.error for request in counted if request.began > end - LAST_SECONDS),
         "failed_before": sum(bool(request.error) and request.ended < fault for request in requests),
     }
 

@@ -11,6 +11,7 @@ from contextlib import closing, contextmanager
 from errno import ETIMEDOUT
 from typing import Any
 
+from benchmarks.guests import failure
 from benchmarks.headline import relay
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.ipvs import KernelError, NetlinkBackend, Snapshot
@@ -123,6 +124,11 @@ def booted(cluster: ClusterNamespaces, module: str, about: Any) -> Iterator[Kern
             raise ended[0] if isinstance(ended[0], Exception) else RuntimeError("the guest ended early")
         with closing(Kernels(cluster, said.decode().strip())) as kernels:
             yield kernels
+    except Exception:
+        # The caller notices a dead or hanging guest only as a timeout or a closed socket, which does not tell the cause.
+        status = ended[0] if ended and isinstance(ended[0], int) else None
+        print(failure(status, guest.console), file=sys.stderr)
+        raise
     finally:
         guest.kill()
         thread.join()

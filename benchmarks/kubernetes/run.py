@@ -18,6 +18,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
+from benchmarks.guests import failure  # noqa: E402
 from benchmarks.kubernetes import report  # noqa: E402
 from benchmarks.kubernetes.inside import Plan  # noqa: E402
 from benchmarks.machine import load, machine  # noqa: E402
@@ -37,21 +38,15 @@ def measure(plan: Plan) -> dict[str, Any]:
 
     Raises:
         GuestUnavailableError: There can be none.
-        RuntimeError: It ended early; its last words are in the text.
+        RuntimeError: It ended early; its console is in the text.
     """
-    out, talk = bytearray(), bytearray()
-
-    def hear(data: bytes) -> None:
-        talk.extend(data)
-        sys.stderr.write(data.decode(errors="replace"))
-        sys.stderr.flush()
-
+    out = bytearray()
     words = [sys.executable, "-m", "benchmarks.kubernetes.inside", json.dumps(asdict(plan))]
     guest = Guest(
         words, mem="3G", rw=[], ro=[str(programs())], cwd=str(ROOT), modules=(*MODULES, *KUBE_PROXYS), timeout=4 * 3600
     )
-    if guest.run(out.extend, hear):
-        raise RuntimeError(f"the guest ended early: {talk[-2000:].decode(errors='replace')}")
+    if code := guest.run(out.extend):
+        raise RuntimeError(failure(code, guest.console))
     about, *lives = map(json.loads, out.splitlines())
     return {**about, "plan": asdict(plan), "lives": lives}
 

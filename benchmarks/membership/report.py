@@ -192,6 +192,7 @@ def errors(data: dict[str, Any]) -> list[str]:
 def markdown(data: dict[str, Any]) -> str:
     parts = [about(data)]
     parts += errors(data)
+    parts += [f"**{doubt}**" for doubt in undetected(data)]
     deaths = (
         f"{data['victims']} of {data['nodes']} nodes die at the same moment. All nodes share the {data['machine']['cpus']} "
         "cores of one machine, so the elapsed times include waiting for a core."
@@ -239,9 +240,12 @@ def front_page(data: dict[str, Any]) -> str:
 
 
 def undetected(data: dict[str, Any]) -> list[str]:
-    """A doubt if our own times leave out a survivor that never noticed a death."""
-    missing = figures.detection(data["peers"].get("minuteman", {}), "down").missing
-    return [f"A survivor failed to mark a dead node down {missing} times."] if missing else []
+    """A doubt for each peer whose times leave out a survivor that never noticed a death, as one that hangs would."""
+    doubts = []
+    for name, found in data["peers"].items():
+        if missing := figures.detection(found, "down").missing:
+            doubts.append(f"A survivor of {NAMES[name]} failed to mark a dead node down {missing} times.")
+    return doubts
 
 
 def readme_doubts(data: dict[str, Any]) -> list[str]:

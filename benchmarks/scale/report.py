@@ -77,13 +77,27 @@ def status_sentence(status: Mapping[str, Any]) -> str:
     return text + "."
 
 
-def remark(run: Run) -> str | None:
-    """What a case's row cannot show."""
+def has_stopped(run: Run) -> bool:
+    """A balancer that hangs uses no processor time, and would seem the cheapest."""
+    if not run["answered_per_second"]:
+        return True
+    return set(run["notice_seconds"]) == {None}
+
+
+def warnings(run: Run) -> list[str]:
     sentences = []
     if "error" in run:
         sentences.append(f"**Not measured**. {' '.join(run['error'].split())}")
+    elif has_stopped(run):
+        sentences.append("**It had stopped working**: it made no checks, or noticed no dead backend.")
     if seconds := run.get("unsettled_after_seconds"):
         sentences.append(f"**It had not settled after {seconds:g} s**, so its figures include work of its start.")
+    return sentences
+
+
+def remark(run: Run) -> str | None:
+    """What a case's row cannot show."""
+    sentences = warnings(run)
     if status := run.get("status"):
         sentences.append(status_sentence(status))
     if not sentences:

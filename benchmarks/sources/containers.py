@@ -23,6 +23,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))  # an uninstalled tree will do
 
 from benchmarks.balancer import balancer_in_guest, described  # noqa: E402
+from benchmarks.guests import failure  # noqa: E402
 from benchmarks.headline.logs import Tail, carried_out  # noqa: E402
 from benchmarks.machine import load, machine, measured_on  # noqa: E402
 from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage  # noqa: E402
@@ -104,8 +105,8 @@ def restart(containers: int, network: str) -> dict[str, Any]:
     out, talk = bytearray(), bytearray()
     command = [sys.executable, "-m", "benchmarks.sources.engine_restart", str(containers), network]
     guest = Guest(command, mem="8G", rw=[], cwd=str(HERE.parents[1]), modules=MODULES, timeout=3600)
-    if guest.run(out.extend, talk.extend):
-        raise RuntimeError(f"the guest ended early: {(guest.console[-2000:] + talk[-2000:]).decode(errors='replace')}")
+    if code := guest.run(out.extend, talk.extend):
+        raise RuntimeError(failure(code, guest.console, talk))
     found: dict[str, Any] = json.loads(out)
     return found
 

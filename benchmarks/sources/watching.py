@@ -16,6 +16,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from benchmarks.guests import failure
 from benchmarks.sources.inside import Run
 from pyminuteman.testing.kernel_guest import Guest, forwarded_environment
 from pyminuteman.testing.network_namespace import why_no_host_ipvs
@@ -61,7 +62,7 @@ def on_the_kernel(planned: list[Run], say: Callable[[str], object]) -> dict[str,
     guest = Guest(command, mem="1G", rw=[], cwd=str(ROOT), timeout=600)
     code = guest.run(lines.feed, talk.extend)
     if code:
-        raise RuntimeError(f"the guest ended with status {code}: {bytes(talk)[-2000:].decode(errors='replace')}")
+        raise RuntimeError(failure(code, guest.console, talk))
     return {"guest": True, **lines.found()}
 
 

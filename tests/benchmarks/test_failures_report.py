@@ -13,7 +13,7 @@ from tests.conftest import ROOT
 
 sys.path.insert(0, str(ROOT))  # benchmarks are no part of what is installed
 
-from benchmarks.failures import peers, report, run
+from benchmarks.failures import busy_report, peers, report, run
 from benchmarks.failures.scenarios import SCENARIOS
 from benchmarks.failures.tally import Request, tally
 
@@ -153,3 +153,17 @@ def test_only_a_whole_run_is_saved_unasked_and_never_one_of_some_lanes() -> None
     assert run.arguments(["--scenarios", "killed", "--save"]).save
     with pytest.raises(SystemExit):
         run.arguments(["--lanes", "wlc", "--save"])
+
+
+def test_a_lane_that_answers_nothing_at_the_end_gets_a_warning() -> None:
+    early, late = Request(1, 11.0, 11.1), Request(2, 18.0, 18.1)
+    lanes = {"keepalived": figures(late, refused(19.0)), "haproxy": figures(early, refused(19.0))}
+    text = report.markdown({"scenarios": {"killed": row(lanes=lanes)}})
+    assert "**In `killed`, HAProxy had stopped serving" in text
+    assert "keepalived had stopped" not in text
+
+
+def test_a_lane_that_stops_on_a_busy_host_gets_a_warning() -> None:
+    data = json.loads(busy_report.RESULTS.read_text())
+    data["scenarios"]["40000"]["lanes"]["haproxy"]["frozen"] |= figures(refused(19.0))
+    assert "In `frozen`, HAProxy with 40,000 entries had stopped serving" in busy_report.markdown(data)

@@ -141,3 +141,9 @@ def test_a_long_run_has_ten_cold_starts_in_any_number_of_blocks(blocks: int) -> 
         "print(sum(1 + effort.extra_cold_starts(block) for block in range(effort.blocks)))"
     )
     assert call(code, blocks) == 10
+
+
+def test_a_peer_that_stops_noticing_deaths_gets_a_warning() -> None:
+    data = kept()
+    data["peers"]["serf"]["detection"][0]["missing_down"] = 5
+    assert "**A survivor of serf failed" in call("import report; print(json.dumps(report.markdown(given)))", data)

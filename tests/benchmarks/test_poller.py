@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 import time
 
@@ -27,3 +28,11 @@ def test_the_poller_reports_weight_changes_and_usable_backends() -> None:
             table.converge({WEB: [] if weight is None else [Destination("10.0.0.5", 8080, weight=weight)]})
             assert began < poller.seen() < time.perf_counter()
         table.converge({})
+
+
+def test_a_change_that_never_comes_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    silent = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    monkeypatch.setattr(subprocess, "Popen", lambda *_, **__: silent)
+    monkeypatch.setattr("benchmarks.poller.PATIENCE_SECONDS", 0)
+    with Poller("11.0.0.1", 80, "10.0.0.1") as poller, pytest.raises(TimeoutError, match="stopped working"):
+        poller.seen()

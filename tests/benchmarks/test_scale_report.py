@@ -90,3 +90,9 @@ def test_only_a_whole_run_is_saved_unasked() -> None:
     assert not run.arguments(["--sizes", "1000"]).save
     assert not run.arguments(["--lanes", "haproxy"]).save
     assert not run.arguments(["--states", "healthy"]).save
+
+
+@pytest.mark.parametrize("changes", [{"answered_per_second": 0}, {"notice_seconds": [None, None]}])
+def test_a_balancer_that_hangs_gets_a_warning(changes: dict[str, Any]) -> None:
+    assert "stopped working" not in report.markdown(data_of(OVERLOADED))
+    assert "stopped working" in report.markdown(data_of(OVERLOADED | changes))

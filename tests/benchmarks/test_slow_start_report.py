@@ -74,3 +74,10 @@ def test_a_whole_run_has_the_scenario_and_it_can_be_saved_alone() -> None:
     assert "slow-start" in run.arguments([]).scenarios
     alone = run.arguments(["--scenarios", "slow-start", "--save"])
     assert (alone.scenarios, alone.save) == (["slow-start"], True)
+
+
+def test_a_lane_that_stops_serving_gets_a_warning() -> None:
+    data = results(lane())
+    assert "stopped" not in slow_start_report.markdown(data)
+    data["lanes"]["haproxy"] = lane(silent_from=80)
+    assert "**HAProxy stopped serving after 80 s, and answered nothing for 130 s" in slow_start_report.markdown(data)
