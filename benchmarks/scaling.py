@@ -117,7 +117,7 @@ def main() -> int:
         RESULTS.parent.mkdir(parents=True, exist_ok=True)
         RESULTS.write_text(json.dumps(figures, indent=1) + "\n")
     print(markdown(figures))
-    subprocess.run([sys.executable, HERE / "membership" / "size_report.py"], check=True)
+    subprocess.run([sys.executable, "-m", "benchmarks.membership.size_report"], cwd=HERE.parent, check=True)
     return any(figures[f"{nodes}{' cold' if options.cold else ''}"]["findings"] for nodes in options.nodes)
 
 

@@ -13,10 +13,9 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Self, TextIO
 
-from collector import Collector, Run
-from peers import CONTACT, Node, Peer, name_of
-from views import Alarm, Pair, Views, alarms
-
+from benchmarks.membership.collector import Collector, Run
+from benchmarks.membership.peers import CONTACT, Node, Peer, name_of
+from benchmarks.membership.views import Alarm, Pair, Views, alarms
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 
 _POLL_SECONDS = 0.1  # no figure depends on it, and each look takes processor time from the nodes

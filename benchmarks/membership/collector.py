@@ -16,8 +16,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, TextIO
 
-from peers import Neighbours, Peer
-from views import Belief, Views
+from benchmarks.membership.peers import Neighbours, Peer
+from benchmarks.membership.views import Belief, Views
 
 _NICE = -10
 _TAIL_LINES = 30

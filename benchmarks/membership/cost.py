@@ -8,13 +8,12 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from cluster import Cluster, NodeEndedError
-from failure_detection import VIEWS_SECONDS, pairs_text
-from peers import CONTACT
-from progress import Progress
-from records import Record, alarm_records, of_kind, rounded
-from views import Belief
-
+from benchmarks.membership.cluster import Cluster, NodeEndedError
+from benchmarks.membership.failure_detection import VIEWS_SECONDS, pairs_text
+from benchmarks.membership.peers import CONTACT
+from benchmarks.membership.progress import Progress
+from benchmarks.membership.records import Record, alarm_records, of_kind, rounded
+from benchmarks.membership.views import Belief
 from pyminuteman.testing.cluster_namespaces import LinkCounters
 
 _COLD_START_SECONDS = 60.0

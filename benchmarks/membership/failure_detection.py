@@ -10,11 +10,11 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 
-from cluster import Cluster
-from peers import name_of
-from progress import Progress
-from records import Record, alarm_records, rounded
-from views import Belief, Pair, first_told
+from benchmarks.membership.cluster import Cluster
+from benchmarks.membership.peers import name_of
+from benchmarks.membership.progress import Progress
+from benchmarks.membership.records import Record, alarm_records, rounded
+from benchmarks.membership.views import Belief, Pair, first_told
 
 VIEWS_SECONDS = 20.0  # for all views to become right
 _USUAL_NODES = 40

@@ -12,13 +12,12 @@ import signal
 import subprocess
 from collections.abc import Iterator
 
-from cluster import Cluster
-from failure_detection import VIEWS_SECONDS, watch
-from peers import CONTACT, name_of
-from progress import Progress
-from records import Record, alarm_records, of_kind, rounded
-from views import Alarm, Belief
-
+from benchmarks.membership.cluster import Cluster
+from benchmarks.membership.failure_detection import VIEWS_SECONDS, watch
+from benchmarks.membership.peers import CONTACT, name_of
+from benchmarks.membership.progress import Progress
+from benchmarks.membership.records import Record, alarm_records, of_kind, rounded
+from benchmarks.membership.views import Alarm, Belief
 from pyminuteman.testing.standstill import SECONDS as STANDSTILL
 
 KILL_PERIOD_SECONDS = 6.0

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from statistics import fmean, median
 from typing import Any
 
-from records import Record
-from views import Belief
+from benchmarks.membership.records import Record
+from benchmarks.membership.views import Belief
 
 Found = dict[str, Any]  # a peer's part of the results
 WHERE = ("alarms", "of_it", "by_it", "elsewhere")

@@ -16,8 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Protocol
 
-from views import Belief
-
+from benchmarks.membership.views import Belief
 from pyminuteman import __version__
 
 _PACKAGE = Path(__file__).resolve().parents[2] / "pyminuteman"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from peers import name_of
-from views import Alarm, Belief
+from benchmarks.membership.peers import name_of
+from benchmarks.membership.views import Alarm, Belief
 
 Record = dict[str, Any]
 

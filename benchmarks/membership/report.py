@@ -14,13 +14,12 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # what all benchmarks share is found from there, by a name of its own
 
-import figures  # noqa: E402
-from cost import REST_UNITS  # noqa: E402
-from figures import Spread  # noqa: E402
-from peers import PEERS  # noqa: E402
-
 from benchmarks.front_page import README, other_work, publish  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
+from benchmarks.membership import figures  # noqa: E402
+from benchmarks.membership.cost import REST_UNITS  # noqa: E402
+from benchmarks.membership.figures import Spread  # noqa: E402
+from benchmarks.membership.peers import PEERS  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 MARKS = ("<!-- membership figures -->", "<!-- /membership figures -->")

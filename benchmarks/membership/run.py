@@ -21,14 +21,12 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-import report  # noqa: E402
-import size_report  # noqa: E402
-from cluster import Cluster, NodeEndedError  # noqa: E402
-from peers import PEERS, Peer, PeerMissingError  # noqa: E402
-from progress import Progress  # noqa: E402
-from schedule import DEFAULT, LONG, PARTS, QUICK, SIZE, Effort, expected_lines, measure_block  # noqa: E402
-
 from benchmarks.machine import load, machine  # noqa: E402
+from benchmarks.membership import report, size_report  # noqa: E402
+from benchmarks.membership.cluster import Cluster, NodeEndedError  # noqa: E402
+from benchmarks.membership.peers import PEERS, Peer, PeerMissingError  # noqa: E402
+from benchmarks.membership.progress import Progress  # noqa: E402
+from benchmarks.membership.schedule import DEFAULT, LONG, PARTS, QUICK, SIZE, Effort, expected_lines, measure_block  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, ClusterUnavailableError  # noqa: E402
@@ -105,7 +103,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="write results/ and the figures in the documentation; default: for the default run and --size, if unchanged",
+        help="write results/, and with --size the manual's table; default: for the default run and --size, if unchanged",
     )
     return parser.parse_args()
 

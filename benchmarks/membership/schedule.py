@@ -9,13 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Generator, Iterator
 from dataclasses import dataclass
 
-import cost
-import failure_detection
-import false_alarms
-from cluster import Cluster
-from peers import PEERS
-from progress import Progress
-from records import Record
+from benchmarks.membership import cost, failure_detection, false_alarms
+from benchmarks.membership.cluster import Cluster
+from benchmarks.membership.peers import PEERS
+from benchmarks.membership.progress import Progress
+from benchmarks.membership.records import Record
 
 PARTS = ("cold-start", "cost", "detection", "pauses", "loss", "busy", "rare-faults")
 
