@@ -39,6 +39,7 @@ def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, An
     """Counts the requests that were open at the fault, or began between it and the end."""
     counted = [request for request in requests if request.ended >= fault and request.began <= end]
     failed = [request for request in counted if request.error]
+    final = [request for request in counted if request.began > end - LAST_SECONDS]
     last = max((request.began for request in failed), default=None)
     slowest = max((request.ended - request.began for request in counted if not request.error), default=None)
     return {
@@ -50,7 +51,7 @@ def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, An
         "errors": dict(Counter(request.error for request in failed)),
         "last_failure_seconds": None if last is None else round(max(0.0, last - fault), 1),
         "to_the_end": last is not None and last > max(fault, end - LAST_SECONDS),
-        "stopped_serving": all(request.error for request in counted if request.began > end - LAST_SECONDS),
+        "stopped_serving": bool(final) and all(request.error for request in final),
         "failed_before": sum(bool(request.error) and request.ended < fault for request in requests),
     }
 
