@@ -5,7 +5,7 @@
     python benchmarks/scaling.py --nodes 40 100 --cold     # from a cold start
 
 Prints a Markdown table, keeps the figures of each size in ``benchmarks/membership/results/scaling.json`` (those of other sizes
-stay), and writes them to ``size.md`` there and to the manual's limits. Each size runs in a process of its own, since memory is
+stay), and writes them to ``size.md`` there and to the manual. Each size runs in a process of its own, since memory is
 that process's. Method: docs/internals/simulation.md.
 """
 
