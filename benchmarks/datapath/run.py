@@ -1,4 +1,4 @@
-"""What do a new connection and a megabyte cost the processor: direct, through a VIP, through HAProxy? README.md has the method.
+"""What does traffic cost the processor, beside plain IPVS, DNAT and HAProxy? README.md has the method.
 
 Prints tables; a run of everything also writes results/.
 """
@@ -20,14 +20,14 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.choices import some_of  # noqa: E402
 from benchmarks.datapath import report  # noqa: E402
-from benchmarks.datapath.plan import LANES, MOST_ROUNDS  # noqa: E402
+from benchmarks.datapath.plan import LANES, MOST_ROUNDS, ROUNDS  # noqa: E402
+from benchmarks.guests import failure  # noqa: E402
 from benchmarks.machine import machine  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
 from pyminuteman.testing.guest import missing_programs  # noqa: E402
 from pyminuteman.testing.qemu_guest import MODULES, Guest, available  # noqa: E402
 
-ROUNDS = 18  # a multiple of the number of lanes, so that each is first equally often
 # br_netfilter would send every frame in the switch through the packet filter, which dilutes all differences.
 _MODULES = tuple(module for module in MODULES if module != "br_netfilter")
 
@@ -39,28 +39,39 @@ def compiled_traffic() -> bytes:
         return program.read_bytes()
 
 
-def measure(rounds: int, lanes: list[str]) -> dict[str, Any]:
-    """Raises RuntimeError if the guest ends early; it has said why on stderr."""
+def in_guest(*words: str, timeout_seconds: float) -> dict[str, Any]:
+    """Raises RuntimeError if the guest ends early."""
     guest = Guest(
-        [sys.executable, "-m", "benchmarks.datapath.inside", str(rounds), *lanes],
+        [sys.executable, "-m", "benchmarks.datapath.inside", *words],
         cpus=1,
         count_instructions=True,
         rw=[],
         cwd=str(ROOT),
         modules=_MODULES,
         files={"traffic": compiled_traffic()},
-        timeout=900 + 60 * rounds,
+        timeout=timeout_seconds,
     )
     out = bytearray()
     if code := guest.run(out.extend):
-        raise RuntimeError(f"the guest ended with {code}\n{guest.console[-2000:].decode(errors='replace')}".strip())
+        raise RuntimeError(failure(code, guest.console))
     return json.loads(out)
+
+
+def measure(options: argparse.Namespace) -> dict[str, Any]:
+    """The daemon gets its own guest, because all lanes share the kernel's tables of connections."""
+    data: dict[str, Any] = {}
+    if options.only != "paths":
+        data |= in_guest("daemon", timeout_seconds=900)
+    if options.only != "daemon":
+        data |= in_guest("paths", str(options.rounds), *options.lanes, timeout_seconds=900 + 120 * options.rounds)
+    return data
 
 
 def arguments(words: list[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=ROUNDS, help="batches of each lane and load; default %(default)s")
     parser.add_argument("--lanes", type=some_of(LANES), default=list(LANES), help=f"comma-separated; default {','.join(LANES)}")
+    parser.add_argument("--only", choices=("paths", "daemon"), help="only the lanes, or only the daemon's own cost")
     parser.add_argument(
         "--save", action=argparse.BooleanOptionalAction, help="write results/; default: when everything is measured"
     )
@@ -68,20 +79,20 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     if not 2 <= options.rounds <= MOST_ROUNDS:
         parser.error(f"--rounds: 2 to {MOST_ROUNDS}")
     if options.save is None:
-        options.save = options.rounds >= ROUNDS and options.lanes == list(LANES)
+        options.save = options.rounds >= ROUNDS and options.lanes == list(LANES) and not options.only
     return options
 
 
 def main() -> int:
     options = arguments()
-    if missing := missing_programs("cc", "nft", "iptables", *{"haproxy"}.intersection(options.lanes)):
+    if missing := missing_programs("cc", "nft", "iptables", "ipvsadm", *{"haproxy"}.intersection(options.lanes)):
         sys.exit(f"no {' and no '.join(missing)} (try: tools/install.sh bench)")
     if reason := available():
         sys.exit(reason)
     stop_cleanly()
     began = time.perf_counter()
     try:
-        data = measure(options.rounds, options.lanes)
+        data = measure(options)
     except RuntimeError as error:
         sys.exit(str(error))
     data |= {"machine": machine(), "seconds_in_all": round(time.perf_counter() - began, 1)}

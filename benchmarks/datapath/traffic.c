@@ -2,10 +2,12 @@
  * The least of a client and a server, so that the path between them is most of what is measured.
  *
  *   traffic serve PORT
- *       One connection at a time: reads a number, sends so many bytes, and closes.
- *   traffic ask ADDRESS PORT FIRST_PORT CONNECTIONS BYTES [PID]...
- *       Fetches BYTES on each of so many connections, one after the other, from consecutive ports. Prints nanoseconds: how long
- *       the processor was busy meanwhile, and how much of that each PID had. For a machine with one processor.
+ *       Serves TCP, one connection at a time, and UDP. A request is a number, and the answer has so many bytes. If the number is
+ *       negative, the connection stays open.
+ *   traffic new|kept|udp ADDRESS PORT FIRST_PORT REQUESTS BYTES PER_SECOND [PID]...
+ *       Sends requests one after the other: each on a new connection, all on one connection, or each from a new UDP socket.
+ *       Sockets have consecutive ports. With 0 PER_SECOND, there are no pauses. Prints for how many nanoseconds the processor was
+ *       busy meanwhile with anything but the PIDs. For a machine with one processor.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -20,50 +22,99 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { BUFFER_BYTES = 1 << 16, MOST_PIDS = 16, BACKLOG = 128, ASK_WORDS = 7 };
+enum { BUFFER_BYTES = 1 << 16, BACKLOG = 128, ASK_WORDS = 8, WARM_UP_REQUESTS = 20, PATIENCE_SECONDS = 30 };
+
+static const int64_t SECOND_NS = 1000000000;
 
 static char buffer[BUFFER_BYTES];
 
-static int bound_socket(int port)
+static int bound_socket(int type, int port)
 {
 	struct sockaddr_in own = { .sin_family = AF_INET, .sin_port = htons(port) };
-	int fd = socket(AF_INET, SOCK_STREAM, 0);
+	int fd = socket(AF_INET, type, 0);
 
 	if (fd < 0 || bind(fd, (struct sockaddr *)&own, sizeof(own)))
 		err(1, "port %d", port);
 	return fd;
 }
 
-static _Noreturn void serve(int port)
+static _Noreturn void serve_udp(int port)
 {
-	int listener = bound_socket(port);
+	int fd = bound_socket(SOCK_DGRAM, port);
+
+	for (;;) {
+		struct sockaddr_in client;
+		socklen_t size = sizeof(client);
+		int64_t bytes;
+
+		if (recvfrom(fd, &bytes, sizeof(bytes), 0, (struct sockaddr *)&client, &size) == sizeof(bytes))
+			sendto(fd, buffer, llabs(bytes), 0, (struct sockaddr *)&client, size);
+	}
+}
+
+static void answer(int fd, int64_t left)
+{
+	while (left > 0) {
+		ssize_t sent = write(fd, buffer, left < BUFFER_BYTES ? left : BUFFER_BYTES);
+
+		left = sent > 0 ? left - sent : 0;
+	}
+}
+
+static _Noreturn void serve_tcp(int port)
+{
+	int listener = bound_socket(SOCK_STREAM, port);
 
 	signal(SIGPIPE, SIG_IGN);
 	if (listen(listener, BACKLOG))
 		err(1, "listen");
 	for (;;) {
 		int fd = accept(listener, NULL, NULL);
-		int64_t left;
+		int64_t bytes = -1;
 
 		if (fd < 0)
 			continue;
-		if (recv(fd, &left, sizeof(left), MSG_WAITALL) != sizeof(left))
-			left = 0; /* a health check */
-		while (left > 0) {
-			ssize_t sent = write(fd, buffer, left < BUFFER_BYTES ? left : BUFFER_BYTES);
-
-			left = sent > 0 ? left - sent : 0;
-		}
+		while (bytes < 0 && recv(fd, &bytes, sizeof(bytes), MSG_WAITALL) == sizeof(bytes))
+			answer(fd, llabs(bytes));
 		close(fd);
 	}
 }
 
-static void fetch(const struct sockaddr_in *server, int port, int64_t bytes)
+static int connected_socket(int type, const struct sockaddr_in *server, int port)
 {
-	int fd = bound_socket(port);
+	int fd = bound_socket(type, port);
+
+	if (connect(fd, (const struct sockaddr *)server, sizeof(*server)))
+		err(1, "the connection from port %d", port);
+	return fd;
+}
+
+/* The answer must fit into one packet. */
+static void exchange(int fd, int64_t bytes)
+{
+	int64_t request = -bytes;
 	ssize_t got;
 
-	if (connect(fd, (const struct sockaddr *)server, sizeof(*server)) || write(fd, &bytes, sizeof(bytes)) < 0)
+	if (write(fd, &request, sizeof(request)) < 0 || (got = read(fd, buffer, BUFFER_BYTES)) < 0)
+		err(1, "a request");
+	if (got != bytes)
+		errx(1, "an answer had %zd of %" PRId64 " bytes", got, bytes);
+}
+
+static void query(const struct sockaddr_in *server, int port, int64_t bytes)
+{
+	int fd = connected_socket(SOCK_DGRAM, server, port);
+
+	exchange(fd, bytes);
+	close(fd);
+}
+
+static void fetch(const struct sockaddr_in *server, int port, int64_t bytes)
+{
+	int fd = connected_socket(SOCK_STREAM, server, port);
+	ssize_t got;
+
+	if (write(fd, &bytes, sizeof(bytes)) < 0)
 		err(1, "the connection from port %d", port);
 	while ((got = read(fd, buffer, BUFFER_BYTES)) > 0)
 		bytes -= got;
@@ -78,7 +129,7 @@ static int64_t clock_ns(clockid_t clock)
 
 	if (clock_gettime(clock, &now))
 		err(1, "clock_gettime");
-	return now.tv_sec * INT64_C(1000000000) + now.tv_nsec;
+	return now.tv_sec * SECOND_NS + now.tv_nsec;
 }
 
 /* /proc/stat has the same in hundredths of a second, which is too coarse. */
@@ -98,43 +149,81 @@ static int64_t idle_ns(void)
 	return strtoll(strchr(line, ':') + 1, NULL, 10);
 }
 
-static void ask(char **words, int pids)
+static int64_t used_ns(char **pids)
+{
+	int64_t sum = 0;
+
+	for (; *pids; pids++) {
+		clockid_t clock;
+
+		if (clock_getcpuclockid(atoi(*pids), &clock))
+			errx(1, "there is no process %s", *pids);
+		sum += clock_ns(clock);
+	}
+	return sum;
+}
+
+static void sleep_until(int64_t ns)
+{
+	struct timespec then = { .tv_sec = ns / SECOND_NS, .tv_nsec = ns % SECOND_NS };
+
+	clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &then, NULL);
+}
+
+static void give_up(int number)
+{
+	(void)number;
+	errx(1, "no answer within %d s", PATIENCE_SECONDS);
+}
+
+static void ask(char **words)
 {
 	struct sockaddr_in server = { .sin_family = AF_INET, .sin_port = htons(atoi(words[3])) };
-	int first_port = atoi(words[4]), connections = atoi(words[5]);
-	int64_t bytes = atoll(words[6]), used[MOST_PIDS], idle, elapsed;
-	clockid_t clocks[MOST_PIDS];
+	int first_port = atoi(words[4]), requests = atoi(words[5]), per_second = atoi(words[7]);
+	int is_udp = !strcmp(words[1], "udp"), kept = -1;
+	int64_t bytes = atoll(words[6]), used, idle, began, elapsed;
 
 	if (inet_pton(AF_INET, words[2], &server.sin_addr) != 1)
 		errx(2, "%s is no address", words[2]);
-	for (int i = 0; i < pids; i++)
-		if (clock_getcpuclockid(atoi(words[ASK_WORDS + i]), &clocks[i]))
-			errx(1, "there is no process %s", words[ASK_WORDS + i]);
+	/* A timeout on the sockets would add a timer to the cost of every request. */
+	signal(SIGALRM, give_up);
+	alarm(PATIENCE_SECONDS);
 	memset(buffer, 0, BUFFER_BYTES); /* its page faults are not the path's */
+	if (!strcmp(words[1], "kept")) {
+		kept = connected_socket(SOCK_STREAM, &server, first_port);
+		for (int i = 0; i < WARM_UP_REQUESTS; i++) /* a young connection sends extra acknowledgements */
+			exchange(kept, bytes);
+	}
 
 	idle = idle_ns();
-	for (int i = 0; i < pids; i++)
-		used[i] = clock_ns(clocks[i]);
-	elapsed = clock_ns(CLOCK_MONOTONIC);
-	for (int i = 0; i < connections; i++)
-		fetch(&server, first_port + i, bytes);
-	elapsed = clock_ns(CLOCK_MONOTONIC) - elapsed;
-	for (int i = 0; i < pids; i++)
-		used[i] = clock_ns(clocks[i]) - used[i];
+	used = used_ns(words + ASK_WORDS);
+	began = clock_ns(CLOCK_MONOTONIC);
+	for (int i = 0; i < requests; i++) {
+		if (kept >= 0)
+			exchange(kept, bytes);
+		else if (is_udp)
+			query(&server, first_port + i, bytes);
+		else
+			fetch(&server, first_port + i, bytes);
+		if (per_second)
+			sleep_until(began + (i + 1) * SECOND_NS / per_second);
+	}
+	elapsed = clock_ns(CLOCK_MONOTONIC) - began;
+	used = used_ns(words + ASK_WORDS) - used;
 	idle = idle_ns() - idle;
 
-	printf("%" PRId64, elapsed - idle);
-	for (int i = 0; i < pids; i++)
-		printf(" %" PRId64, used[i]);
-	putchar('\n');
+	printf("%" PRId64 "\n", elapsed - idle - used);
 }
 
 int main(int count, char **words)
 {
-	if (count == 3 && !strcmp(words[1], "serve"))
-		serve(atoi(words[2]));
-	if (count < ASK_WORDS || count > ASK_WORDS + MOST_PIDS || strcmp(words[1], "ask"))
-		errx(2, "usage: traffic serve PORT | traffic ask ADDRESS PORT FIRST_PORT CONNECTIONS BYTES [PID]...");
-	ask(words, count - ASK_WORDS);
+	if (count == 3 && !strcmp(words[1], "serve")) {
+		if (fork() == 0)
+			serve_udp(atoi(words[2]));
+		serve_tcp(atoi(words[2]));
+	}
+	if (count < ASK_WORDS)
+		errx(2, "usage: traffic serve PORT | traffic new|kept|udp ADDRESS PORT FIRST_PORT REQUESTS BYTES PER_SECOND [PID]...");
+	ask(words);
 	return 0;
 }
