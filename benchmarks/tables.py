@@ -20,9 +20,10 @@ def number(value: float | None) -> str:
     return f"{rounded:,.0f}" if abs(rounded) >= 100 else f"{rounded:g}"
 
 
-def table(heading: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
+def table(heading: Iterable[str], rows: Iterable[Iterable[str]], *, align_right: bool = True) -> str:
     heading = list(heading)
-    lines = ["| " + " | ".join(heading) + " |", "|---" + "|---:" * (len(heading) - 1) + "|"]
+    rule = "|---:" if align_right else "|---"
+    lines = ["| " + " | ".join(heading) + " |", "|---" + rule * (len(heading) - 1) + "|"]
     return "\n".join([*lines, *("| " + " | ".join(row) + " |" for row in rows)])
 
 

@@ -1,4 +1,4 @@
-"""What outside clients see at a floating address, as markdown: results/floating.md, and a sentence in the project's README.
+"""What outside clients see at a floating address, as markdown: results/floating.md.
 
 ``python -m benchmarks.failures.floating_report --save`` writes them again from ``results/floating.json``.
 """
@@ -12,13 +12,11 @@ from typing import Any
 
 from benchmarks.failures.layout import FLOATING_LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND
 from benchmarks.failures.report import HERE, Row, doubts, origins
-from benchmarks.front_page import README, publish
 from benchmarks.tables import report, table, write_page
 
 RESULTS = HERE / "results" / "floating.json"
 PAGE = RESULTS.with_suffix(".md")
-MARKS = ("<!-- floating figures -->", "<!-- /floating figures -->")
-_HEADLINE = "holder-dies"
+IN_README = "holder-dies"
 _LATE_SECONDS = 0.15  # half of the time after which the tuned keepalived takes over
 
 
@@ -81,24 +79,14 @@ def markdown(data: Mapping[str, Any]) -> str:
     )
 
 
-def short(data: Mapping[str, Any]) -> str:
-    row = data["scenarios"][_HEADLINE]
-    ours, usual, tuned = (cell(row["lanes"][lane]) for lane in FLOATING_LANES)
-    return (
-        f"**The holder of a floating address dies.** An outside client gets no new connection for {ours}. With keepalived it "
-        f"is {usual} by default, but only {tuned} when tuned ([results](benchmarks/failures/results/floating.md)).\n"
-    )
-
-
 def readme_doubts(data: Mapping[str, Any]) -> list[str]:
     """Why the README may not show this run."""
-    row = data["scenarios"].get(_HEADLINE)
-    return warnings({_HEADLINE: row}) if row else [f"`{_HEADLINE}` was not measured."]
+    row = data["scenarios"].get(IN_README)
+    return warnings({IN_README: row}) if row else [f"`{IN_README}` was not measured."]
 
 
-def save(data: Mapping[str, Any], page: Path = PAGE, readme: Path = README) -> None:
+def save(data: Mapping[str, Any], page: Path = PAGE) -> None:
     write_page(page, "Outside clients of a floating address", "make bench-failures", markdown(data))
-    publish(readme, MARKS, lambda: short(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

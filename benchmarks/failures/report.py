@@ -1,4 +1,4 @@
-"""The figures as markdown: all of them in results/failures.md, and a few rows between markers in the project's README.
+"""The figures as markdown, printed or written to results/failures.md.
 
 ``python -m benchmarks.failures.report --save`` writes them again from ``results/failures.json``.
 """
@@ -17,12 +17,10 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 from benchmarks.balancer import described  # noqa: E402
 from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS, WORK_SECONDS, Lane  # noqa: E402
 from benchmarks.failures.tally import LAST_SECONDS  # noqa: E402
-from benchmarks.front_page import README, publish  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "failures.json"
-MARKS = ("<!-- failures figures -->", "<!-- /failures figures -->")
 IN_README = ("killed", "host-dies", "frozen")
 _LATE_SECONDS = 0.5  # half of what makes a request slow
 
@@ -143,10 +141,6 @@ def markdown(data: Mapping[str, Any]) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def short(data: Mapping[str, Any]) -> str:
-    return overview(data["scenarios"][name] for name in IN_README) + "\n"
-
-
 def readme_doubts(data: Mapping[str, Any]) -> list[str]:
     """Why the README may not show this run. Doubts about rows that it does not show do not count."""
     rows = data["scenarios"]
@@ -154,10 +148,8 @@ def readme_doubts(data: Mapping[str, Any]) -> list[str]:
     return missing or doubts({name: rows[name] for name in IN_README})
 
 
-def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = README) -> None:
-    """Raises ValueError if the README lacks the markers; the page of results is written first."""
+def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
     write_page(results.with_suffix(".md"), "Failed and slow requests", "make bench-failures", markdown(data))
-    publish(readme, MARKS, lambda: short(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

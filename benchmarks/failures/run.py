@@ -1,6 +1,6 @@
 """How many requests fail when one of four backends goes bad, beside HAProxy and keepalived? README.md has the method.
 
-Prints tables; a run of everything also writes results/ and the table in the project's README.
+Prints tables; a run of everything also writes results/.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="replace these scenarios' rows in results/ and in the project's README; default: when everything is measured",
+        help="replace these scenarios' rows in results/; default: when everything is measured",
     )
     options = parser.parse_args(words)
     all_lanes = options.lanes == list(LANES)

@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: printed, written to results/, and summed up between markers in the project's README.
+"""The figures of a run as markdown: printed, or written to results/.
 
 ``python -m benchmarks.headline.report --save`` writes them again from ``results/headline.json``, so that the words can change
 without measuring again.
@@ -17,12 +17,11 @@ ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.balancer import described  # noqa: E402
-from benchmarks.front_page import README, other_work, publish  # noqa: E402
+from benchmarks.front_page import other_work  # noqa: E402
 from benchmarks.headline.figures import Run, changes, middle_kernels, of_form, repair, sizes  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
-MARKS = ("<!-- headline figures -->", "<!-- /headline figures -->")
 RESULTS = HERE / "results"
 NAMES = {"own_core": "one daemon with its own core", "daemons": "all daemons", "static": "no daemons"}
 PREDECESSOR = (
@@ -203,28 +202,6 @@ def markdown(data: Mapping[str, Any]) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def front_page(data: Mapping[str, Any]) -> str:
-    """What the project's own README shows: the two figures of the largest cluster."""
-    nodes = measured(data)[-1]
-    alone = of_form(dict(data), "own_core", nodes)
-    sharing = of_form(dict(data), "daemons", nodes)
-    return (
-        f"**{len(alone[0]['dead'])} of {nodes} hosts die under load.** A daemon with its own core, among hosts that only "
-        f"gossip, stops using them after {outcome(alone)}.\nWhen {nodes + 1} daemons share {data['machine']['cpus']} cores, "
-        f"the last needs {outcome(sharing)}. See the [results](benchmarks/headline/results/headline.md).\n"
-    )
-
-
-def outcome(runs: list[Run]) -> str:
-    """The time until weight 0, and what the clients saw."""
-    failed, count = (sum(run["answers"][key] for run in runs) for key in ("failed", "count"))
-    weightless = repair(runs).weightless
-    of_runs = "one run"
-    if len(runs) > 1:
-        of_runs = f"median of {len(runs)}; worst {number(max(weightless))} s"
-    return f"{number(median(weightless))} s ({of_runs}; {failed:,} of {count:,} requests fail)"
-
-
 def readme_doubts(data: Mapping[str, Any]) -> list[str]:
     """Why the README may not show this run."""
     missing = [] if measured(data) else ["No cluster of daemons was measured."]
@@ -234,12 +211,11 @@ def readme_doubts(data: Mapping[str, Any]) -> list[str]:
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
-    """Write the tables and the picture, and the sentence in the project's README."""
+    """Write the tables and the picture."""
     from benchmarks.headline import picture  # noqa: PLC0415 - matplotlib takes a second, and not everybody has it
 
     write_page(results / "headline.md", "Results of the headline experiment", "make headline", markdown(data))
     picture.draw(dict(data), results / "headline.svg")
-    publish(README, MARKS, lambda: front_page(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

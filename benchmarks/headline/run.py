@@ -93,7 +93,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="write results/ and the sentence in the project's README; default: when everything was measured",
+        help="write results/; default: when everything was measured",
     )
     options = parser.parse_args(words)
     if options.runs < 1:

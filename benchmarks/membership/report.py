@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: printed, written to results/, and summed up between markers in the project's README.
+"""The figures of a run as markdown: printed, or written to results/.
 
 ``python report.py --save`` writes them again from ``results/membership.json``, so that the words can change without measuring
 again.
@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # what all benchmarks share is found from there, by a name of its own
 
-from benchmarks.front_page import README, other_work, publish  # noqa: E402
+from benchmarks.front_page import other_work  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.membership import figures  # noqa: E402
 from benchmarks.membership.cost import REST_UNITS  # noqa: E402
@@ -22,8 +22,7 @@ from benchmarks.membership.figures import Spread  # noqa: E402
 from benchmarks.membership.peers import PEERS  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
-MARKS = ("<!-- membership figures -->", "<!-- /membership figures -->")
-
+RESULTS = HERE / "results" / "membership.json"
 NEVER = float("inf")
 NAMES = {"minuteman": "pyminuteman", "serf": "serf", "memberlist": "memberlist, tuned"}
 STAGES = ("suspected", "down")
@@ -208,34 +207,31 @@ def markdown(data: dict[str, Any]) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def summary(name: str, found: dict[str, Any]) -> list[str] | None:
-    """A peer's cells in the README's table, or None if one was not measured."""
+class Summary(NamedTuple):
+    """A peer's figures in the README: the quick detection, and its price."""
+
+    suspected_seconds: float
+    down_seconds: float
+    packets_per_second: float
+    downs_in_loss: int
+    fatal_pauses: int
+    pauses: int
+
+
+def summary(found: dict[str, Any]) -> Summary | None:
+    """None if a figure was not measured."""
     suspected, down = (figures.detection(found, stage).last for stage in STAGES)
     packets = figures.at_rest(found, "sent_packets_per_second")
     losses = figures.lossy(found, LOSS_SHARE)
     pauses = figures.frozen(found, PAUSE_SECONDS)
     if not (suspected and down and packets and losses and pauses):
         return None
-    wrong = figures.alarms(losses)
-    suspicion, false_reports = "no such event", f"{wrong.downs} down"
-    if PEERS[name].suspicion_spreads:
-        suspicion = number(suspected.median)
-        false_reports = f"{wrong.suspicions} suspect, {false_reports}"
-    return [suspicion, number(down.median), number(packets[0]), false_reports, f"{marked_down(pauses)} of {len(pauses)}"]
+    return Summary(suspected.median, down.median, packets[0], figures.alarms(losses).downs, marked_down(pauses), len(pauses))
 
 
-def front_page(data: dict[str, Any]) -> str:
-    """What the project's own README shows: the quick detection, and its price."""
-    loss_seconds = sum(record["seconds"] for record in figures.lossy(data["peers"]["minuteman"], LOSS_SHARE))
-    heading = [
-        f"{data['victims']} of {data['nodes']} die",
-        "all suspect them, s (median)",
-        "all mark them down, s",
-        "idle packets a second per node",
-        f"false alarms in {loss_seconds:g} s of {LOSS_SHARE * 100:g} % loss",
-        f"a pause of {PAUSE_SECONDS:g} s counts as a death",
-    ]
-    return table(heading, [[found["title"], *summary(name, found)] for name, found in data["peers"].items()]) + "\n"
+def release(data: dict[str, Any]) -> str:
+    """Ours, from a title such as "pyminuteman 1.0, defaults"."""
+    return data["peers"]["minuteman"]["title"].split()[1].rstrip(",")
 
 
 def undetected(data: dict[str, Any]) -> list[str]:
@@ -249,7 +245,7 @@ def undetected(data: dict[str, Any]) -> list[str]:
 
 def readme_doubts(data: dict[str, Any]) -> list[str]:
     """Why the README may not show this run."""
-    partial = [name for name in NAMES if not summary(name, data["peers"].get(name, {}))]
+    partial = [name for name in NAMES if not summary(data["peers"].get(name, {}))]
     missing = [f"Not all scenarios of {NAMES[name]} were measured." for name in partial]
     return [*errors(data), *missing, *undetected(data), *other_work(data["machine"]["load_before"])]
 
@@ -265,10 +261,8 @@ def about(data: dict[str, Any]) -> str:
 
 
 def save(data: dict[str, Any], results: Path) -> None:
-    """Write the page of results, and the table in the project's README."""
     write_page(results / "membership.md", "Membership results", "make bench-membership", markdown(data))
-    publish(README, MARKS, lambda: front_page(data), readme_doubts(data))
 
 
 if __name__ == "__main__":
-    sys.exit(report(HERE / "results" / "membership.json", markdown, lambda data: save(data, HERE / "results")))
+    sys.exit(report(RESULTS, markdown, lambda data: save(data, HERE / "results")))

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Mapping, Sequence
+from itertools import product
 from pathlib import Path
 from statistics import median
 from textwrap import shorten
@@ -17,11 +18,13 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
+from benchmarks.front_page import other_work  # noqa: E402
 from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.scale.plan import LANES, STATES  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "scale.json"
+IN_README = (10, 1000)  # backends
 SUMMARY_CHARACTERS = 400
 HEADING = (
     "balancer",
@@ -119,6 +122,21 @@ def markdown(data: Mapping[str, Any]) -> str:
         f"{data['load_before']:g} processors were busy before the run, which took {data['seconds_in_all'] / 60:.1f} minutes."
     )
     return "\n\n".join(filter(None, parts)) + "\n"
+
+
+def for_readme(data: Mapping[str, Any]) -> dict[tuple[str, int], Run]:
+    """By lane and size."""
+    return {(run["lane"], run["size"]): run for run in data["runs"] if run["state"] == "healthy"}
+
+
+def readme_doubts(data: Mapping[str, Any]) -> list[str]:
+    """Why the README may not show this run."""
+    runs = for_readme(data)
+    found = other_work(data["load_before"])
+    for lane, size in product(LANES, IN_README):
+        sentences = warnings(runs[lane, size]) if (lane, size) in runs else ["It was not measured."]
+        found += [f"{LANES[lane]}, {size:,} backends. {sentence}" for sentence in sentences]
+    return found
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:

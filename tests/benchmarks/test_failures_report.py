@@ -19,7 +19,6 @@ from benchmarks.failures.tally import Request, tally
 
 MACHINE = {"date": "2026-01-01", "cpu": "a processor", "cpus": 2, "release": "6.1", "python": "3.11"}
 FAULT, END = 10.0, 20.0
-EARLIER_README = "before\n{}\nold\n{}\nafter\n".format(*report.MARKS)
 
 
 def figures(*requests: Request, late_seconds: float = 0.0) -> dict[str, Any]:
@@ -45,13 +44,6 @@ def row(title: str = "a fault", **changes: Any) -> dict[str, Any]:
 
 def whole_run() -> dict[str, Any]:
     return {name: row(one.title) for name, one in SCENARIOS.items()}
-
-
-def readme_after(rows: dict[str, Any], directory: Path) -> str:
-    readme = directory / "README.md"
-    readme.write_text(EARLIER_README)
-    report.save({"scenarios": rows}, directory / "failures.json", readme)
-    return readme.read_text()
 
 
 def test_requests_count_if_they_were_open_at_the_fault_or_began_before_the_end() -> None:
@@ -120,23 +112,20 @@ def test_rows_of_one_day_are_told_apart_by_version_and_packet_filter() -> None:
         ({"lanes": {"rr": figures(refused(9.0))}}, "before the fault"),
     ],
 )
-def test_a_doubtful_run_says_so_in_the_results_and_stays_out_of_the_readme(
-    changes: dict[str, Any], said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert readme_after(whole_run() | {"killed": row(**changes)}, tmp_path) == EARLIER_README
-    assert said in (tmp_path / "failures.md").read_text()
-    assert said in capsys.readouterr().err
+def test_a_doubtful_run_says_so_in_the_results_and_stays_out_of_the_readme(changes: dict[str, Any], said: str) -> None:
+    data = {"scenarios": whole_run() | {"killed": row(**changes)}}
+    assert said in report.markdown(data)
+    assert said in report.readme_doubts(data)[0]
 
 
-def test_a_run_that_lacks_a_row_stays_out_of_the_readme(tmp_path: Path) -> None:
-    assert readme_after({"killed": row()}, tmp_path) == EARLIER_README
+def test_a_run_that_lacks_a_row_stays_out_of_the_readme() -> None:
+    assert "`frozen` was not measured." in report.readme_doubts({"scenarios": {"killed": row()}})
 
 
-def test_the_readme_gets_three_rows_and_no_word_about_the_others(tmp_path: Path) -> None:
-    overloaded = row(lanes={"rr": figures(late_seconds=0.8)})
-    readme = readme_after(whole_run() | {"port-dropped": overloaded}, tmp_path)
-    assert readme.count("| 400 |") == 3
-    assert "overloaded" not in readme
+def test_doubts_about_rows_that_the_readme_does_not_show_do_not_count(tmp_path: Path) -> None:
+    data = {"scenarios": whole_run() | {"port-dropped": row(lanes={"rr": figures(late_seconds=0.8)})}}
+    assert report.readme_doubts(data) == []
+    report.save(data, tmp_path / "failures.json")
     assert (tmp_path / "failures.md").read_text().count("| 400 |") == len(SCENARIOS)
 
 
@@ -144,7 +133,6 @@ def test_the_pages_show_the_saved_run() -> None:
     data = json.loads(report.RESULTS.read_text())
     assert report.RESULTS.with_suffix(".md").read_text().endswith(report.markdown(data))
     assert report.readme_doubts(data) == []
-    assert report.short(data) in (ROOT / "README.md").read_text()
 
 
 def test_only_a_whole_run_is_saved_unasked_and_never_one_of_some_lanes() -> None:

@@ -11,7 +11,6 @@ import pytest
 from benchmarks.failures import floating_report, run
 from benchmarks.failures.floating_faults import FAULTS
 from benchmarks.failures.tally import Request, Round, holders, outage, survivors
-from tests.conftest import ROOT
 
 FAULT, END = 10.0, 12.0
 
@@ -47,26 +46,19 @@ def test_a_second_holder_is_counted_even_if_it_is_gone_at_the_end() -> None:
 @pytest.mark.parametrize(
     ("changes", "said"), [({"late_seconds": 0.16}, "0.16 s late"), ({"hit_the_holder": False}, "not the only holder for ours")]
 )
-def test_a_doubtful_run_says_so_in_the_results_and_stays_out_of_the_readme(
-    changes: dict[str, Any], said: str, tmp_path: Path
-) -> None:
+def test_a_doubtful_run_says_so_in_the_results_and_stays_out_of_the_readme(changes: dict[str, Any], said: str) -> None:
     data = saved()
     for figures in data["scenarios"]["holder-dies"]["lanes"].values():
         figures.update(changes)
-    page, readme = tmp_path / "floating.md", tmp_path / "README.md"
-    readme.write_text("old".join(floating_report.MARKS))
-    floating_report.save(data, page, readme)
-    assert said in page.read_text()
-    assert readme.read_text() == "old".join(floating_report.MARKS)
+    assert said in floating_report.markdown(data)
+    assert said in floating_report.readme_doubts(data)[0]
 
 
 def test_the_pages_show_the_saved_run(tmp_path: Path) -> None:
-    page, readme = tmp_path / "floating.md", tmp_path / "README.md"
-    readme.write_text("".join(floating_report.MARKS))
-    floating_report.save(saved(), page, readme)
+    page = tmp_path / "floating.md"
+    floating_report.save(saved(), page)
     assert list(saved()["scenarios"]) == list(FAULTS)
     assert page.read_text() == floating_report.PAGE.read_text()
-    assert readme.read_text() in (ROOT / "README.md").read_text()
 
 
 def test_a_whole_run_has_the_scenario_and_it_can_be_saved_alone() -> None:

@@ -12,6 +12,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 sys.path.insert(0, str(ROOT))  # benchmarks are no part of what is installed
 
+from benchmarks import how_fast  # noqa: E402
 from benchmarks.headline import costs, figures, logs, report  # noqa: E402
 from benchmarks.headline.bench import measure  # noqa: E402
 from benchmarks.headline.experiment import Experiment  # noqa: E402
@@ -32,15 +33,10 @@ def kept() -> Any:
     return json.loads(KEPT.read_text())
 
 
-def shown(page: Path) -> str:
-    return page.read_text().partition(report.MARKS[0])[2].partition(report.MARKS[1])[0].strip()
-
-
 def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     text = report.markdown(kept())
     assert (report.RESULTS / "headline.md").read_text().endswith(text)
     assert report.readme_doubts(kept()) == []
-    assert shown(report.README) == report.front_page(kept()).strip()
 
 
 def test_the_saved_run_has_the_plotted_requests_and_their_figures() -> None:
@@ -75,9 +71,9 @@ def test_the_daemon_with_its_own_core_comes_first() -> None:
     assert report.readme_doubts(data) == ["No daemon with its own core was measured."]
     alone = {"experiment": {"form": "own_core", "nodes": 3}, "survivors": 1, **same}
     runs += [run(weightless_seconds={"3": seconds}, **alone) for seconds in (0.1, 0.2, 0.25)]
-    first, second = report.front_page(data).splitlines()
-    assert "after 0.2 s (median of 3; worst 0.25 s; 0 of 3 requests fail)" in first
-    assert "4 daemons share 2 cores, the last needs 0.35 s (one run;" in second
+    first, second = how_fast.dead_host_rows(data | {"balancer": {"version": "1.0"}})
+    assert first.ours == "0.2; 0 of 3 requests fail"
+    assert second.ours == "0.35; 0 of 1 requests fail"
     assert "| 0.2 (0.1 - 0.25) |" in report.repairs(data).splitlines()[2]
 
 
@@ -115,7 +111,6 @@ def test_an_aborted_run_is_excluded_and_reported() -> None:
     more = data | {"runs": [*data["runs"], broken]}
     assert report.repairs(more) == report.repairs(data)
     assert "TimeoutError: n3" in report.markdown(more)
-    assert "TimeoutError: n3" not in report.front_page(more)
     assert report.readme_doubts(more)
 
 

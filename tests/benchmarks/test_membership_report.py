@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from benchmarks import how_fast
+
 ROOT = Path(__file__).parents[2]
 BENCHMARK = ROOT / "benchmarks" / "membership"
 
@@ -19,7 +21,7 @@ def call(code: str, given: object) -> Any:
 
     Their names are those of other benchmarks' modules too.
     """
-    script = f"import json, sys; sys.path.insert(0, {str(BENCHMARK)!r}); given = json.load(sys.stdin); {code}"
+    script = f"import json, sys; sys.path[:0] = {[str(BENCHMARK), str(ROOT)]}; given = json.load(sys.stdin); {code}"
     done = subprocess.run([sys.executable, "-c", script], input=json.dumps(given), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
@@ -28,9 +30,6 @@ def call(code: str, given: object) -> Any:
 def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     done = subprocess.run([sys.executable, BENCHMARK / "report.py"], capture_output=True, text=True, check=True)
     assert (BENCHMARK / "results" / "membership.md").read_text().endswith(done.stdout.strip() + "\n")
-    front, doubts = call("import report; print(json.dumps([report.front_page(given), report.readme_doubts(given)]))", kept())
-    assert doubts == []
-    assert front.strip() in (ROOT / "README.md").read_text()
 
 
 def test_the_manual_shows_the_sizes_of_the_saved_runs() -> None:
@@ -48,7 +47,7 @@ def made_up_run() -> dict[str, Any]:
     suspect, down = ({"kind": kind, "outlived_cause_seconds": 0.1} for kind in ("suspect", "down"))
     peers = {
         name: {
-            "title": name,
+            "title": f"{name} 1.0, defaults",
             "errors": [],
             "detection": [repetition({"a": [0.1, 0.2]}) | {"down_seconds": {"a": [0.8, 0.9]}, "missing_down": 0}],
             "at_rest": [{"sent_packets_per_second": {"mean": 10, "max": 11}}],
@@ -61,9 +60,10 @@ def made_up_run() -> dict[str, Any]:
 
 
 def test_the_readme_shows_suspicions_only_where_programs_are_told_of_them() -> None:
-    text = call("import report; print(json.dumps(report.front_page(given)))", made_up_run())
-    assert "| minuteman | 0.2 | 0.9 | 10 | 2 suspect, 1 down | 1 of 2 |" in text
-    assert "| memberlist | no such event | 0.9 | 10 | 1 down | 1 of 2 |" in text
+    rows = list(how_fast.membership_rows(made_up_run()))
+    assert [row.ours for row in rows] == ["0.9; suspected after 0.2", "1 of 2", "1", "10"]
+    assert rows[0].others == "serf 0.9, tuned memberlist 0.9"
+    assert rows[0].release == "1.0"
 
 
 def test_the_worst_time_is_that_of_the_slowest_repetition() -> None:

@@ -1,0 +1,216 @@
+"""The table under "How fast" in the project's README, made from the saved results of the benchmarks.
+
+``python -m benchmarks.how_fast`` prints it, and ``--save`` writes it into the README. Both refuse if a run was not sound.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+from benchmarks.datapath import report as datapath
+from benchmarks.datapath.plan import DEFAULTS
+from benchmarks.failures import floating_report as floating
+from benchmarks.failures import report as failures
+from benchmarks.failures.layout import REQUESTS_PER_SECOND
+from benchmarks.front_page import README
+from benchmarks.headline import report as headline
+from benchmarks.headline.figures import of_form, repair
+from benchmarks.membership import report as membership
+from benchmarks.scale import report as scale
+from benchmarks.tables import fill, number, table
+
+MARKS = ("<!-- figures -->", "<!-- /figures -->")
+
+Data = dict[str, Any]
+
+
+class Row(NamedTuple):
+    question: str
+    """A link to `#` in it will lead to the page of results."""
+    ours: str
+    others: str
+    release: str
+
+
+def listed(words: Sequence[str]) -> str:
+    *first, last = words
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+def rough(value: float) -> str:
+    """Two digits, because times vary by more than the third."""
+    return number(float(f"{value:.2g}"))
+
+
+def traffic_rows(data: Data) -> Iterator[Row]:
+    release = data["machine"]["version"]
+    peers = {"direct": "no balancer", "ipvs": "plain IPVS", "haproxy": "HAProxy"}
+    questions = {
+        "request": "[A request](#) on an open connection",
+        "connection": "A new connection with one request",
+        "outbound": "A new connection that uses no VIP",
+    }
+    for load, question in questions.items():
+        cost = {lane: f"{datapath.cost(rounds) / 1000:,.0f}" for lane, rounds in data["samples"][load].items()}
+        others = ", ".join(f"{title} {cost[lane]}" for lane, title in peers.items())
+        yield Row(f"{question}: thousands of instructions", cost[DEFAULTS], others, release)
+    rates = [rate for rate in data["daemon"] if rate != "0"]
+    at = listed([f"{int(rate):,}" for rate in rates])
+    ours = listed([rough(median(data["daemon"][rate]) / 1e6) for rate in rates])
+    question = f"The daemon's own work, at {at} VIP connections a second: millions of instructions a second"
+    yield Row(question, f"{ours}, plus periodic statistics", "included above", release)
+
+
+def backend_rows(data: Data) -> Iterator[Row]:
+    questions = {
+        "killed": "[One of four backends is killed](#)",
+        "host-dies": "Its whole host dies",
+        "frozen": "It freezes with its port open",
+    }
+    for name in failures.IN_README:
+        run = data["scenarios"][name]
+        lost = {lane: losses(figures) for lane, figures in run["lanes"].items()}
+        ours = lost["wlc"]
+        if lost["rr"] != ours:
+            ours += f", or {lost['rr']} with round robin"
+        question = f"{questions[name]}: failed requests, at {REQUESTS_PER_SECOND} a second"
+        yield Row(question, ours, f"HAProxy {lost['haproxy']}, keepalived {lost['keepalived']}", run["balancer"]["version"])
+
+
+def losses(figures: Data) -> str:
+    text = f"{figures['failed_attempts'] + figures['failed_accepted']:,}"
+    if figures["to_the_end"]:
+        text += " and still failing"
+    if figures["slow"]:
+        text += f" (and {figures['slow']:,} slow)"
+    return text
+
+
+def floating_rows(data: Data) -> Iterator[Row]:
+    run = data["scenarios"][floating.IN_README]
+    outage = {lane: rough(figures["outage_seconds"]) for lane, figures in run["lanes"].items()}
+    question = "[The host with a floating address dies](#): seconds without service"
+    others = f"keepalived {outage['keepalived']}, or {outage['tuned']} when tuned"
+    yield Row(question, outage["ours"], others, run["balancer"]["version"])
+
+
+def dead_host_rows(data: Data) -> Iterator[Row]:
+    nodes = headline.measured(data)[-1]
+    alone, sharing = of_form(data, "own_core", nodes), of_form(data, "daemons", nodes)
+    deaths = f"[{len(alone[0]['dead'])} of {nodes} hosts die under load](#)"
+    questions = {
+        f"{deaths}: seconds until a daemon with a core to itself avoids them": alone,
+        f"The same for the slowest daemon, when all share {data['machine']['cpus']} cores": sharing,
+    }
+    for question, runs in questions.items():
+        failed, count = (sum(run["answers"][key] for run in runs) for key in ("failed", "count"))
+        ours = f"{rough(median(repair(runs).weightless))}; {failed:,} of {count:,} requests fail"
+        yield Row(question, ours, "not measured", data["balancer"]["version"])
+
+
+def membership_rows(data: Data) -> Iterator[Row]:
+    ours, serf, tuned = (membership.summary(data["peers"][name]) for name in ("minuteman", "serf", "memberlist"))
+
+    def row(question: str, cell: Callable[[membership.Summary], str], more: str = "") -> Row:
+        return Row(question, cell(ours) + more, f"serf {cell(serf)}, tuned memberlist {cell(tuned)}", membership.release(data))
+
+    yield row(
+        f"[The membership alone](#), when {data['victims']} of {data['nodes']} hosts die: seconds until all declare them dead",
+        lambda peer: rough(peer.down_seconds),
+        f"; suspected after {rough(ours.suspected_seconds)}",
+    )
+    yield row(
+        f"A live host pauses for {membership.PAUSE_SECONDS:g} s: how often it is declared dead",
+        lambda peer: f"{peer.fatal_pauses} of {peer.pauses}",
+    )
+    yield row(
+        f"The network loses {100 * membership.LOSS_SHARE:g} % of its packets: false reports of a death",
+        lambda peer: str(peer.downs_in_loss),
+    )
+    yield row("An idle member: packets sent a second", lambda peer: number(peer.packets_per_second))
+
+
+def idle_rows(data: Data) -> Iterator[Row]:
+    runs = scale.for_readme(data)
+    sizes = listed([f"{size:,}" for size in scale.IN_README])
+    questions = {
+        "processor_percent": f"[An idle balancer](#) that checks {sizes} backends: % of a core",
+        "resident_mb": "The same: MB of memory",
+    }
+    for key, question in questions.items():
+        ours, haproxy, keepalived = (
+            listed([rough(runs[lane, size][key]) for size in scale.IN_README])
+            for lane in ("minuteman", "haproxy", "keepalived")
+        )
+        yield Row(question, ours, f"HAProxy {haproxy}, keepalived {keepalived}", data["machine"]["version"])
+
+
+class Source(NamedTuple):
+    results: Path
+    doubts: Callable[[Data], list[str]]
+    rows: Callable[[Data], Iterator[Row]]
+    """Called only without doubts, so it may rely on everything having been measured."""
+
+
+SOURCES = {
+    "instructions": Source(datapath.RESULTS, datapath.readme_doubts, traffic_rows),
+    "failing backends": Source(failures.RESULTS, failures.readme_doubts, backend_rows),
+    "floating address": Source(floating.RESULTS, floating.readme_doubts, floating_rows),
+    "deaths under load": Source(headline.RESULTS / "headline.json", headline.readme_doubts, dead_host_rows),
+    "membership": Source(membership.RESULTS, membership.readme_doubts, membership_rows),
+    "idle balancer": Source(scale.RESULTS, scale.readme_doubts, idle_rows),
+}
+"""By the topic that the sentence about releases names."""
+
+
+def saved() -> dict[str, Data]:
+    return {topic: json.loads(source.results.read_text()) for topic, source in SOURCES.items()}
+
+
+def doubts(results: Mapping[str, Data]) -> list[str]:
+    found = []
+    for topic, source in SOURCES.items():
+        found += [f"{source.results.name}: {doubt}" for doubt in source.doubts(results[topic])]
+    return found
+
+
+def releases(topics: Mapping[str, Sequence[str]]) -> str:
+    """The sentence below the table, from the topics of each release."""
+    if len(topics) == 1:
+        return f"All these figures come from release {next(iter(topics))}."
+    parts = [f"{release} ({', '.join(dict.fromkeys(names))})" for release, names in sorted(topics.items())]
+    return f"These figures come from releases {listed(parts)}."
+
+
+def markdown(results: Mapping[str, Data]) -> str:
+    lines = []
+    topics: dict[str, list[str]] = {}
+    for topic, source in SOURCES.items():
+        page = source.results.with_suffix(".md").relative_to(README.parent)
+        for row in source.rows(results[topic]):
+            lines.append([row.question.replace("(#)", f"({page})"), row.ours, row.others])
+            topics.setdefault(row.release, []).append(topic)
+    return f"{table(['Less is better', 'pyminuteman', 'Others'], lines, align_right=False)}\n\n{releases(topics)}\n"
+
+
+def main(words: list[str] | None = None, readme: Path = README) -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--save", action="store_true", help="write the table into the README instead of printing it")
+    options = parser.parse_args(words)
+    results = saved()
+    if found := doubts(results):
+        sys.exit("\n  ".join([f"{readme.name} keeps its earlier figures, so measure again or restore the results.", *found]))
+    if options.save:
+        fill(readme, *MARKS, markdown(results))
+    else:
+        print(markdown(results))
+
+
+if __name__ == "__main__":
+    main()
