@@ -182,6 +182,13 @@ def test_sets_that_come_into_use_are_no_damage(firewall: VIPFirewall) -> None:
     assert not firewall.was_damaged
 
 
+def test_an_engine_that_is_told_only_the_differences_has_whole_rules(firewall: VIPFirewall) -> None:
+    ipv4 = Listed.of([], [WEB])
+    firewall.set_to(ipv4)
+    firewall.engine.update(ALL - ipv4, ipv4 - ALL, firewall.parts)
+    assert not firewall.audit(ALL)
+
+
 def test_the_table_of_an_older_version_is_neither_an_error_nor_damage() -> None:
     nft, parts = NftEngine(), Parts(clamp=True)
     if reason := nft.probe(parts):
