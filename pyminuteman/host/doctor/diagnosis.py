@@ -190,7 +190,7 @@ def _host(options: HostCheckOptions) -> Iterator[Finding]:
 
 
 def _has_firewall_rules(findings: Iterable[Finding]) -> bool:
-    return any(finding.id == "host.firewall" and finding.ok for finding in findings)
+    return any(finding.id == "host.firewall" and finding.severity is not Severity.ERROR for finding in findings)
 
 
 def _contacts(options: HostCheckOptions) -> Iterator[Finding]:
