@@ -2,12 +2,12 @@
  * The least of a client and a server, so that the path between them is most of what is measured.
  *
  *   traffic serve PORT
- *       Serves TCP, one connection at a time, and UDP. A request is a number, and the answer has so many bytes. If the number is
- *       negative, the connection stays open.
+ *       Serves TCP, one connection at a time, and UDP. A request is a number, and the answer has so many bytes. If the
+ *       number is negative, the connection stays open.
  *   traffic new|kept|udp ADDRESS PORT FIRST_PORT REQUESTS BYTES PER_SECOND [PID]...
  *       Sends requests one after the other: each on a new connection, all on one connection, or each from a new UDP socket.
- *       Sockets have consecutive ports. With 0 PER_SECOND, there are no pauses. Prints for how many nanoseconds the processor was
- *       busy meanwhile with anything but the PIDs. For a machine with one processor.
+ *       Sockets have consecutive ports. With 0 PER_SECOND, there are no pauses. Prints for how many nanoseconds the
+ *       processor was busy meanwhile with anything but the PIDs. For a machine with one processor.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -223,7 +223,8 @@ int main(int count, char **words)
 		serve_tcp(atoi(words[2]));
 	}
 	if (count < ASK_WORDS)
-		errx(2, "usage: traffic serve PORT | traffic new|kept|udp ADDRESS PORT FIRST_PORT REQUESTS BYTES PER_SECOND [PID]...");
+		errx(2, "usage: traffic serve PORT | "
+			"traffic new|kept|udp ADDRESS PORT FIRST_PORT REQUESTS BYTES PER_SECOND [PID]...");
 	ask(words);
 	return 0;
 }
