@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyminuteman._system.state_files import newest, read_state, write_state
-from pyminuteman._system.whole_file import write_whole
 from pyminuteman.host.boot import boot_id
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import keep_owner, name_of
@@ -181,23 +180,6 @@ class Journal:
 
     def _save(self, path: Path, content: bytes) -> None:
         write_state(path, content, hand_over=keep_owner)
-
-
-class NamespaceJournal(Journal):
-    """The journal of a container's namespace, in a file of its own. It tells the next daemon what earlier settings added."""
-
-    def __init__(self, path: Path) -> None:
-        super().__init__()
-        self.path = path
-        self._changes = self._read(looking=True)  # a damaged one is from before a power cut, which ended its container
-
-    def _refresh(self) -> None:
-        """No other process writes this file."""
-
-    def _save(self, path: Path, content: bytes) -> None:
-        # A new container needs its VIPs on a full disk too. The ledger beside this file reports the fault.
-        with contextlib.suppress(OSError):
-            write_whole(path, content, durable=False, hand_over=keep_owner)  # it would wait for the disk at each step
 
 
 def check_journal(directory: Path) -> Finding:

@@ -12,8 +12,9 @@ import pytest
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.journal import FILE_NAME, Journal, NamespaceJournal, check_journal, namespace_id
+from pyminuteman.host.journal import FILE_NAME, Journal, check_journal, namespace_id
 from pyminuteman.host.steps import run_steps, undo_steps
+from pyminuteman.node.namespace_journal import NamespaceJournal
 
 
 @dataclass
