@@ -17,7 +17,7 @@ from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration, EtcdConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.extras import MissingExtra
-from pyminuteman.membership import Keyring, KeyringError, load_key_file
+from pyminuteman.membership.errors import KeyringError
 
 _SOCKET_PATH_MAX: Final = 107
 """In bytes: sun_path of unix(7), without the terminating NUL."""
@@ -27,7 +27,7 @@ def start_mistakes(config: Configuration) -> Iterator[Remark]:
     """What would end the daemon at its start."""
     api, etcd, key_file = config.api, config.store.etcd, config.cluster.key_file
     if key_file is not None:
-        yield from _try("cluster.key_file", lambda: Keyring(load_key_file(key_file), cluster=config.cluster.name), key_file)
+        yield from _try("cluster.key_file", partial(_load_keys, key_file, config.cluster.name), key_file)
     if api.token_file is not None:
         yield from _try("api.token_file", partial(load_tokens, api.token_file), api.token_file)
     yield from _try("api.cert", partial(tls_context, api), api.cert, api.key, api.client_ca)
@@ -55,6 +55,12 @@ def _try(key: str, read: Callable[[], object], *paths: Path | None) -> Iterator[
         read()
     except (ConfigurationError, KeyringError, MissingExtra) as error:
         yield Remark(key, str(error))
+
+
+def _load_keys(path: Path, cluster: str) -> None:
+    from pyminuteman.membership import Keyring, load_key_file  # noqa: PLC0415 - cryptography is slow to import
+
+    Keyring(load_key_file(path), cluster=cluster)
 
 
 def _load_certificates(etcd: EtcdConfig) -> None:
