@@ -65,3 +65,9 @@ def test_a_harmless_at_sign_is_neither_refused_nor_called_a_password(place):
 
 def test_options_without_a_place_have_no_login():
     assert logins_in("?context=admin@blue:6443") == []
+
+
+def test_arguments_inside_a_programs_path_are_hidden():
+    check = {"kind": "exec", "command": ["/bin/true -p hush"]}
+    config = read_config({"node": {"bind": "127.0.0.1"}, "health": {"check": check}})
+    assert describe(config)["health"]["check"]["command"] == ["/bin/true ***"]

@@ -272,3 +272,21 @@ def test_a_failure_found_without_members_is_told_once_it_is_found_again_beside_t
         assert shared(host) == []
     decide(Gossip.ALIVE, failure(host, result))
     assert shared(host) == [stale.reason.encode()]
+
+
+@pytest.mark.parametrize(("result", "weights"), [(SILENT, {1: 0, 2: 1}), (FAILED, {2: 1})])
+def test_a_failed_check_ends_associations_only_if_it_is_believed(result, weights) -> None:
+    sctp = VIPKey(Protocol.SCTP, "11.0.0.1", 80)
+    host = Watcher(web(2, sctp, check=HTTP))
+    host.checked({1: PASSES, 2: PASSES})
+    host.answers = dict(NOBODY)
+    host.checked({1: failure(host, result), 2: PASSES})
+    assert host.weights(sctp) == weights
+
+
+@pytest.mark.parametrize("result", [REFUSED, FAILED])
+def test_a_default_check_has_met_a_failure_only_if_it_got_no_handshake(result) -> None:
+    host = Host(web())
+    host.knows(checks={key(1): replace(failure(host, result), has_passed=True)})
+    assert key(1) in host.states.decision.failing
+    assert host.states.has_met_failure(backend(1)) == (result is REFUSED)
