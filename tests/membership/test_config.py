@@ -67,7 +67,7 @@ def test_every_field_that_is_no_time_has_a_range() -> None:
 
 
 class WatchedCluster(Cluster):
-    """Fails instead of hanging when a timer keeps the clock from moving."""
+    """Fails if timers fire far too often. One without any pause hangs the node, and so the test."""
 
     steps = 0
 
