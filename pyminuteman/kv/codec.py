@@ -41,6 +41,7 @@ PAYLOAD_MAX_BYTES: Final = 8 * 1024 * 1024
 """Larger payloads are rejected unread. Only the rows of 100,000 owners come near it."""
 _VERSION: Final = 1
 _LOG_PART, _STATES, _SUMMARY, _SAME, _BUCKETS, _ROWS, _WANT = range(1, 8)
+_LOST: Final = "lost"
 _VERSION_MAX: Final = 1 << 62
 _LIST_MAX: Final = 1 << 20
 _CAPS: Final[dict[str, Any]] = {
@@ -69,11 +70,11 @@ def _fields(message: Message, origin: Actor | None) -> list[Any]:  # noqa: PLR09
         case States():
             return [_STATES, [[int(key.kind), key.name, encode_state(state)] for key, state in message.states]]
         case Summary():
-            return [_SUMMARY, message.own, message.shared]
+            return [_SUMMARY, message.own, message.shared, *_loss(message)]
         case Same():
-            return [_SAME]
+            return [_SAME, *_loss(message)]
         case Buckets():
-            return [_BUCKETS, message.own, message.shared]
+            return [_BUCKETS, message.own, message.shared, *_loss(message)]
         case Rows():
             return [
                 _ROWS,
@@ -86,6 +87,10 @@ def _fields(message: Message, origin: Actor | None) -> list[Any]:  # noqa: PLR09
             return [_WANT, b"".join([_ROW.pack(*want) for want in message.own]), b"".join(message.shared)]
         case _:
             assert_never(message)
+
+
+def _loss(message: Summary | Same | Buckets) -> list[str]:
+    return [_LOST] if message.has_lost else []
 
 
 def _log_part(part: LogPart, origin: Actor | None) -> list[Any]:
@@ -118,11 +123,12 @@ def _message(kind: int, fields: list[Any], origin: Actor | None) -> Message | No
                 tuple([state for item in read_list(fields[0], 0, _LIST_MAX) if (state := _shared_state(item)) is not None])
             )
         case 3:
-            return Summary(_hash(fields[0]), _hash(fields[1]))
+            return Summary(_hash(fields[0]), _hash(fields[1]), _LOST in fields[2:3])
         case 4:
-            return Same()
+            return Same(_LOST in fields[:1])
         case 5:
-            return Buckets(read_bytes(fields[0], BUCKETS, BUCKETS, 4), read_bytes(fields[1], BUCKETS, BUCKETS, 4))
+            own, shared = (read_bytes(field, BUCKETS, BUCKETS, 4) for field in fields[:2])
+            return Buckets(own, shared, _LOST in fields[2:3])
         case 6:
             return Rows(
                 _buckets(fields[0]),

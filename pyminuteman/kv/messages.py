@@ -70,15 +70,21 @@ class States:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """The root hashes of own entries and of shared values, ``HASH_BYTES`` each."""
+    """The root hashes of own entries and of shared values, ``HASH_BYTES`` each.
+
+    ``has_lost`` says, here and in the replies, that the sender has lost its file, and nobody has restored its shared values.
+    """
 
     own: bytes
     shared: bytes
+    has_lost: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Same:
     """The reply to a matching Summary."""
+
+    has_lost: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +93,7 @@ class Buckets:
 
     own: bytes
     shared: bytes
+    has_lost: bool = False
 
 
 class Row(NamedTuple):

@@ -99,9 +99,12 @@ class Replica:
         return self._is_ready
 
     @property
-    def has_synced(self) -> bool:
-        """Whether it is ready because of a neighbour, and not for lack of one."""
-        return self._replication.sync_progress >= READY
+    def has_lost(self) -> bool:
+        """Whether the state on disk was lost, and no other node has restored the shared values."""
+        return self._replication.has_lost
+
+    def note_loss(self) -> None:
+        self._replication.has_lost = True
 
     def restore(self, logs: Iterable[Log], states: Iterable[tuple[SharedKey, State]], now: float) -> dict[str, bytes]:
         """Load the state from disk, and return our previous entries for :meth:`start`.
@@ -177,7 +180,7 @@ class Replica:
         if self._replication.needs_repair:
             self._replication.needs_repair = False
             self._compare_soon(now)
-        self._is_ready = self._is_ready or self.has_synced
+        self._is_ready = self._is_ready or self._replication.sync_progress >= READY
         return outputs
 
     def wake(self, now: float) -> list[Output]:

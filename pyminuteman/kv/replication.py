@@ -78,6 +78,8 @@ class Replication:
         differences: the first one's repairs are in transit during the second."""
         self.needs_repair = False
         """Whether something is known to be missing; the caller resets it."""
+        self.has_lost = False
+        """The caller sets it if the file was lost. It ends when our shared values equal those of a node that has lost none."""
 
     def refill(self, now: float) -> None:
         """Reset the reply budget and expire pending requests. Called once a second."""
@@ -85,7 +87,7 @@ class Replication:
         self._asked = {owner: until for owner, until in self._asked.items() if until > now}
 
     def summary(self) -> Summary:
-        return Summary(self._owners.hashes.root, self._shared.hashes.root)
+        return Summary(self._owners.hashes.root, self._shared.hashes.root, self.has_lost)
 
     def handle(self, message: Message, sender: NodeId, now: float, wall: float) -> list[Output]:  # noqa: PLR0911 - a table
         match message:
@@ -100,6 +102,7 @@ class Replication:
                 return [SendTo(sender, self._compare(message))]
             case Same():
                 self.sync_progress = READY
+                self.has_lost &= message.has_lost
                 return []
             case Buckets():
                 return self._on_buckets(message, sender)
@@ -127,16 +130,20 @@ class Replication:
 
     def _compare(self, theirs: Summary) -> Message:
         mine = self.summary()
-        if mine == theirs:
+        if mine.shared == theirs.shared:
+            self.has_lost &= theirs.has_lost
+        if (mine.own, mine.shared) == (theirs.own, theirs.shared):
             self.sync_progress = READY
-            return Same()
+            return Same(self.has_lost)
         self._counters["comparisons_differing"] += 1
-        return Buckets(self._owners.hashes.summary, self._shared.hashes.summary)
+        return Buckets(self._owners.hashes.summary, self._shared.hashes.summary, self.has_lost)
 
     def _on_buckets(self, theirs: Buckets, sender: NodeId) -> list[Output]:
         own = self._owners.hashes.differing(theirs.own)
         shared = self._shared.hashes.differing(theirs.shared)
         self.sync_progress += 1
+        if not shared:
+            self.has_lost &= theirs.has_lost
         if not own and not shared:
             return []
         self.needs_repair = True

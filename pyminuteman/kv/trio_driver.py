@@ -106,7 +106,7 @@ class GossipStore:
     @property
     def loss(self) -> str:
         """Internal. What was wrong with the database, until another node has restored its contents."""
-        if self._database is None or self._replica.has_synced:
+        if self._database is None or not self._replica.has_lost:
             return ""
         return self._database.loss
 
@@ -368,6 +368,8 @@ async def open_store(
         if database is not None:
             stored = await trio.to_thread.run_sync(database.load)
             entries = replica.restore(stored.logs, stored.states, trio.current_time())
+            if database.loss:
+                replica.note_loss()
         store = GossipStore(membership, replica, database)
         try:
             async with open_background() as nursery:

@@ -508,3 +508,18 @@ def test_the_entries_of_a_member_that_is_down_end_with_their_lease() -> None:
     informed.on_membership(MemberDown(replace(make_record(3), id=node(3), epoch=EPOCH)), cluster.now)
     cluster.run(2 * cluster.limits.lease_seconds)
     assert (informed.owners.get(node(3), "k"), uninformed.owners.get(node(3), "k")) == (None, b"v")
+
+
+def test_a_loss_lasts_until_the_shared_values_have_come_from_an_intact_replica() -> None:
+    cluster = Cluster(3)
+    cluster.updates(3, FLAG, Enable())
+    cluster.cut_off.add(3)
+    emptied = [cluster.add(number, epoch=EPOCH + 1) for number in (1, 2)]
+    for replica in emptied:
+        replica.note_loss()
+    cluster.run(30)
+    assert [replica.has_lost for replica in emptied] == [True, True]
+    cluster.cut_off.clear()
+    cluster.link()
+    cluster.run(30)
+    assert [(replica.has_lost, replica.read(FLAG)) for replica in emptied] == [(False, True)] * 2
