@@ -97,3 +97,16 @@ def test_a_check_goes_where_the_own_source_says_whatever_another_node_lists() ->
     found = targets(Sources(runners=[runner("files", VIP.tcp("11.0.0.1", 80, [Backend("10.0.0.5", 80)]))], health=health))
     moved = Backend("10.0.0.5", 80, agent="10.0.0.1", local=BackendKey("10.0.0.66", 80))
     assert unwrapped(found.listed(moved).check).address == "10.0.0.5"
+
+
+def test_a_check_does_not_go_where_a_removed_vip_said() -> None:
+    health = {"files": SourceHealthConfig(check=HealthCheck("http", port=8008, headers={"Key": "hush"}))}
+    backend = Backend("10.0.0.5", 80)
+    stays = VIP.tcp("11.0.0.1", 80, [backend])
+    goes = VIP.tcp("11.0.0.2", 80, [Backend("10.0.0.5", 80, agent="10.0.0.1", local=BackendKey("10.0.0.66", 80))])
+    files = runner("files", stays, goes)
+    sources = Sources(runners=[files], health=health)
+    found = targets(sources)
+    files.last = SourceState.of([stays])
+    at_once(found.follow(listed(sources)))
+    assert unwrapped(found.listed(backend).check).address == "10.0.0.5"
