@@ -11,6 +11,9 @@ import trio
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.operators import drain_reports
+from pyminuteman.kv.errors import StoreError
+from pyminuteman.kv.operations import Assign, Remove
+from pyminuteman.kv.store import Store
 
 _POLL_MIN_SECONDS: Final = 1.0
 _POLL_MAX_SECONDS: Final = 30.0
@@ -39,6 +42,19 @@ class DrainWatch:
     def wake(self) -> None:
         """Note that the drains have changed, or what they cover."""
         self._wake.set()
+
+    async def entries(self, store: Store, *, has_room: bool) -> dict[str, bytes]:
+        """The reports to publish as entries. Without room for them, they are written to this node's register instead."""
+        reports, key = self.reports, drain_reports.overflow_key(store.me)
+        overflow = None
+        if reports and not has_room:
+            overflow = drain_reports.pack_overflow(reports)
+        try:
+            if store.read(key) != overflow:
+                await store.update(key, Remove() if overflow is None else Assign(overflow))
+        except StoreError:
+            return reports  # the publisher reports what it cannot write, and tries again
+        return reports if has_room else {}
 
     async def run(self, ready: trio.Event) -> NoReturn:
         """Report on drains when they change, and while connections remain here."""

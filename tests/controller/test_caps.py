@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from pyminuteman import VIP, Backend
+from pyminuteman.controller.operators.drain_reports import OVERFLOW
 from pyminuteman.controller.status.reader import drain_progress
 from pyminuteman.kv import StoreLimits
 from pyminuteman.vips.model import BackendKey
@@ -35,3 +36,28 @@ async def test_deploys_and_drains_work_at_the_cap(cap):
         full.source.push(CROWD[:10])
         await trio.sleep(1)
         assert not full.runner.publisher.unpublished
+
+
+@pytest.mark.parametrize("cap", ["own_keys_max", "entries_max"])
+@on_virtual_clock
+async def test_drains_and_a_rolling_deploy_work_on_a_node_without_a_reserve(cap, monkeypatch):
+    async with open_cluster() as cluster:
+        nodes = full, other = [await cluster.start(limits=StoreLimits(**{cap: 200})) for _ in range(2)]
+        full.source.push([vip(API, 11, 12)])
+        await all_have(nodes, {11: 1, 12: 1}, API)
+        with monkeypatch.context() as older_release:
+            older_release.setattr("pyminuteman.controller.claims.room._RESERVE_MAX", 0)
+            full.source.push([*CROWD, vip(API, 11, 12)])
+            await trio.sleep(1)
+        working = set(full.runner.state.resolutions)
+        for old in (11, 12, 13):
+            await other.commands.drain((None, BackendKey(f"10.0.0.{old}", 80)), **ANN)
+            await trio.sleep(3)
+            assert not any(progress.unknown for node in nodes for progress in drain_progress(node.runner).values())
+            for hosts in ((old + 1,), (old + 1, old + 2)):
+                full.source.push([*CROWD, vip(API, *hosts)])
+                await all_have(nodes, dict.fromkeys(hosts, 1), API)
+        assert full.runner.state.resolutions.keys() == working
+        full.source.push([vip(API, 14, 15)])
+        await trio.sleep(3)
+        assert not other.runner.store.shared(f"{OVERFLOW}{full.id}")

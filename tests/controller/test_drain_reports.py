@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman._util.packing import packb
-from pyminuteman.controller.operators.drain_reports import DrainProgress, progress, report, report_key
+from pyminuteman.controller.operators.drain_reports import (
+    DrainProgress,
+    overflow_key,
+    pack_overflow,
+    progress,
+    read_overflow,
+    report,
+    report_key,
+)
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.vips.model import BackendKey, VIPKey
 from tests.support.messages import node_id
@@ -44,3 +52,9 @@ def test_each_drain_has_a_key_of_its_own() -> None:
     keys = {report_key(target) for target in (node_id(1), node_id(2), (None, backend), (vip, backend))}
     assert len(keys) == 4
     assert all(len(key) < 50 for key in keys)
+
+
+def test_a_register_has_the_reports_of_a_full_node_and_a_bad_line_costs_no_other() -> None:
+    key, value = report_key(SILENT), report(DRAIN, connected=True)
+    registers = {overflow_key(BUSY): b"\xff\n" + pack_overflow({key: value}), overflow_key(DONE): True}
+    assert read_overflow(registers) == {key: {BUSY: value}}

@@ -1,6 +1,6 @@
 """Removes the shared values of nodes that are gone, since the store has room for only so many. Pure.
 
-1. A node that has left or is forgotten loses its drain, the serials of its pushes, and the note that its table is gone.
+1. A node that has left or is forgotten loses its drain, and the registers that it has written about itself.
 2. So does a node that is replaced, but its drain passes to the node in its place: the operator has drained the host.
 3. A node that is merely dead keeps its drain, because it may come back. :func:`surplus_drains` is the limit of that.
 4. One that has left keeps it while a VIP lists a backend on its host. The register ``left-drained/NODE`` marks such a drain,
@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import Final
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.operators.drain_reports import OVERFLOW
 from pyminuteman.controller.operators.overrides import Override, drain_key
 from pyminuteman.kv.operations import Assign, Remove, SharedKey
 from pyminuteman.kv.store import Store
@@ -55,7 +56,7 @@ def surplus_drains(retired: Mapping[NodeId, Override], wall: float) -> list[Node
 
 async def remove_notes(store: Store, is_gone: Callable[[NodeId], bool]) -> None:
     """Remove the registers that nodes have written about themselves, if those nodes are gone."""
-    for key in (*store.shared(PUSHED), *store.shared(TABLE_GONE)):
+    for key in (*store.shared(PUSHED), *store.shared(TABLE_GONE), *store.shared(OVERFLOW)):
         node = None
         with suppress(ValueError):  # a program may use the same prefix
             node = NodeId.parse(key.name.split("/")[1])
