@@ -1,4 +1,4 @@
-"""Hides the secrets of a URL: its login and its query. Pure.
+"""Hides the secrets of a URL: its login and its query. Also hides the arguments of a program. Pure.
 
 A login ends at the last ``@`` before the first ``/``, ``?`` or ``#`` (RFC 3986, section 3.2). But people paste passwords that
 have these characters. So all that precedes the very last ``@`` is hidden, unless a host plainly comes before it.
@@ -14,8 +14,8 @@ _SCHEME: Final = re.compile(r"(?i)\s*(?:[\w.+-]+:\s*(?=https?:|tcp:))?(?:[\w.+-]
 _PATH: Final = re.compile(r"(?i)(?:https?:|unix:)?/(?!/)[^:?]*(?:\?|$)|(?:unix:)?///|\?[a-z-]+=")
 """A place without a host: a path, or only options."""
 _AUTHORITY: Final = re.compile(r"[^/?#]*")
-_PLAIN_HOST: Final = re.compile(r"(?:.*@)?(?:\d+(?:\.\d+){3}|\[[0-9a-fA-F]*:[0-9a-fA-F:.]+\])(?::\d+)?|[a-z0-9.-]+\.[a-z]+")
-"""An address, or a domain with neither a port nor a login. In ``ann.lee:12/x@host``, the port may be a password's beginning."""
+_PLAIN_HOST: Final = re.compile(r"(?:\d+(?:\.\d+){3}|\[[0-9a-fA-F]*:[0-9a-fA-F:.]+\])(?::\d+)?|[a-z0-9.-]+\.[a-z]+")
+"""An address, or a domain without a port, and no login. In ``ann.lee:12/x@host``, the port may be a password's beginning."""
 _NOT_A_PORT: Final = re.compile(r"(?s)^([^/?#:\[]*:)(?!\d*(?:[/?#,]|$)).+")
 _NEXT_URL: Final = re.compile(r",(?=https?://)")
 _FILE_OPTIONS: Final = re.compile(r"[?#&](?:token-file|password-file|ca|cert|key|socket)=/[^&:]*(?=&|$)")
@@ -29,12 +29,19 @@ def hide_secrets(text: str) -> str:
     return start + mark + (HIDDEN if query else "")
 
 
-def quotable(text: str) -> str:
+def quotable(text: str, *, may_be_vip: bool = True) -> str:
     """Any text for a message. It is unchanged unless it may be a URL with secrets, which ``tcp://web@docker:80`` is not."""
+    if "@" in text and not may_be_vip:  # TOKEN@host:2379 looks just like that
+        return hide_secrets(text)
     has_password = ":" in text.rpartition("@")[0].replace("://", "")
     if has_password or re.search(r"(?i)https?:", text):
         return hide_secrets(text)
     return text
+
+
+def hide_arguments(program: str) -> str:
+    """A program's path for a message. What follows a blank in it may have been meant as its arguments."""
+    return re.sub(r"(?s)(?<=[^\s:])\s.+", " ...", program)
 
 
 def logins_in(text: str) -> list[str]:

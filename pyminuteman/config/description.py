@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Any
 
-from pyminuteman._util.urls import HIDDEN, hide_secrets, logins_in
+from pyminuteman._util.urls import hide_arguments, hide_secrets, logins_in
 from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
@@ -44,16 +43,11 @@ def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
 
 def _shown_check(check: str | dict[str, Any]) -> str | dict[str, Any]:
     if isinstance(check, str):
-        return hide_secrets(check) if check.lower().startswith("http") else _shown_program(check)
+        return hide_secrets(check) if check.lower().startswith("http") else hide_arguments(check)
     if "command" in check:
         program, *arguments = check["command"]
-        return check | {"command": [_shown_program(program), *arguments]}
+        return check | {"command": [hide_arguments(program), *arguments]}
     return check
-
-
-def _shown_program(text: str) -> str:
-    """What follows a blank in a program's path may have been meant as its arguments."""
-    return re.sub(r"(?s)(/\S*\s).+", rf"\1{HIDDEN}", text)
 
 
 def _source(source: SourceConfig) -> dict[str, Any]:

@@ -77,7 +77,7 @@ def get(row: Mapping[str, Any], name: str, place: Place, kind: type, default: An
     read = _READERS.get(kind)
     parsed = read(value) if read else value if isinstance(value, kind) else None
     if parsed is None:
-        raise Invalid((*place, name), f"{name} {short(value)} is not {_TYPES[kind]}")
+        raise Invalid((*place, name), f"{name} {short(value, may_be_vip=False)} is not {_TYPES[kind]}")
     return parsed
 
 
@@ -154,14 +154,17 @@ def closest(word: str, choices: Iterable[str]) -> str | None:
 _SHOWN: Final = 60  # what fits a line of an error
 
 
-def short(value: object) -> str:
+def short(value: object, *, may_be_vip: bool = True) -> str:
     """Return ``repr(value)``, without secrets, and truncated to fit an error message."""
     if isinstance(value, dict) and value:
         return "{...}"  # a table in the wrong place may hold a check, with its secrets
     if isinstance(value, list) and any(isinstance(item, dict) for item in value):
         return "[{...}]"
     try:
-        text = repr(quotable(value)[:_SHOWN]) if isinstance(value, str) else quotable(repr(value))
+        if isinstance(value, str):
+            text = repr(quotable(value, may_be_vip=may_be_vip)[:_SHOWN])
+        else:
+            text = quotable(repr(value), may_be_vip=may_be_vip)
     except (ValueError, RecursionError):  # Python prints no number of thousands of digits, and no list that deep
         return "(too long to show)"
     return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."

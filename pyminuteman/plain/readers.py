@@ -67,7 +67,7 @@ def _is_time(place: Place) -> bool:
 
 
 def _invalid(place: Place, value: object, accepted: str) -> Invalid:
-    return Invalid(place, f"{_name(place)} {short(value)} is not {accepted}")
+    return Invalid(place, f"{_name(place)} {short(value, may_be_vip=False)} is not {accepted}")
 
 
 def _typed(value: Any, place: Place, kind: type) -> Any:

@@ -39,8 +39,8 @@ _CUT_PASSWORD: Final = re.compile(r"://[^/?#@,:\[]*:(?!\d*(?:[/?#,]|$))[^/?#@]*[
 Its rest would be taken for a path or option.
 """
 _HOST_AND_PORT: Final = re.compile(r"[\w.:\[\]-]+:\d+(?:[/?#,]|$)")
-_CUT_AFTER_AT: Final = re.compile(r"[^/?#]*@[^/?#:@]*[/?#]")
-"""In ``ann:p@ss/word@host``, ``ss`` would be the host. A registry's real one has a port."""
+_CUT_AFTER_AT: Final = re.compile(r"[^/?#]*@(?!\d+(?:\.\d+){3}[/?#])[^/?#:@]*[/?#]")
+"""In ``ann:p@ss/word@host``, ``ss`` would be the host. A registry's real one has a port, or is an address."""
 _HOW_TO_ESCAPE: Final = "in a password, write / as %2F, ? as %3F and # as %23, and a comma as %2C"
 
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from pyminuteman._util.urls import hide_arguments
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 
 SERVICE_USER: Final = "minuteman"
@@ -19,14 +20,14 @@ def require_files(check: HealthCheck) -> None:
     """Raise InvalidHealthCheck if the check's program or CA file is of no use here."""
     for program in check.command[:1]:
         if not (os.path.isfile(program) and os.access(program, os.X_OK)):  # noqa: PTH113 - Path.is_file may raise
+            shown = hide_arguments(program)
             if obstacle := _obstacle(program, os.X_OK, os.getuid(), [os.getgid(), *os.getgroups()]):
-                reason = f"{program!r} is not an executable program for the user {_user_name(os.getuid())}: {obstacle}"
+                reason = f"{shown!r} is not an executable program for the user {_user_name(os.getuid())}: {obstacle}"
                 raise InvalidHealthCheck("command", reason)
             hint = '; arguments go into a list, as in { kind = "exec", command = ["/bin/program", "{address}"] }'
-            path, blank, _ = program.partition(" ")  # what follows may be meant as arguments, which can be secret
-            if blank:
-                raise InvalidHealthCheck("command", f"{path + ' ...'!r} is not an executable program{hint}")
-            raise InvalidHealthCheck("command", f"{program!r} is not an executable program")
+            if " " in program:
+                raise InvalidHealthCheck("command", f"{shown!r} is not an executable program{hint}")
+            raise InvalidHealthCheck("command", f"{shown!r} is not an executable program")
     if check.ca_file:
         from pyminuteman._system.tls import verifying_context  # noqa: PLC0415 - ssl is slow to import
 

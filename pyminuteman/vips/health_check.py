@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final
 
-from pyminuteman._util.urls import quotable
+from pyminuteman._util.urls import hide_arguments, quotable
 from pyminuteman.addresses import PORT_MAX
 from pyminuteman.errors import MinutemanError
 from pyminuteman.plain.fields import short
@@ -168,7 +168,7 @@ class HealthCheck:
 
 def without_secrets(text: str) -> str:
     """The text of a check for a message. It ends where a query, a table or an argument begins, which may hold a secret."""
-    shown = re.sub(r"(?is)(exec:\s*\S+\s+)[^\s-].*", r"\1...", quotable(text))
+    shown = re.sub(r"(?is)exec:.*", lambda command: hide_arguments(command[0]), quotable(text))
     return re.sub(r"(?s)(?:(?<=[{?])|(?<=\s-)).+", "...", shown)
 
 

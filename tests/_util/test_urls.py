@@ -13,7 +13,8 @@ from pyminuteman.sources.tags import shown_value
 @pytest.mark.parametrize(
     ("url", "shown"),
     [
-        ("http://ann@example.org:p@ss@10.0.0.1/new@1.json?key=x", "http://***@10.0.0.1/new@1.json?***"),
+        ("http://ann@example.org:p@ss@10.0.0.1/new@1.json?key=x", "http://***@1.json?***"),
+        ("http://10.0.0.1:80/new@1.json", "http://10.0.0.1:80/new@1.json"),
         ("https://cdn.example.org/vips@2/a.json", "https://cdn.example.org/vips@2/a.json"),
         ("http://ann.lee:12/x@host/vips", "http://***@host/vips"),
         ("http://host/vips?user=ann@home&key=x", "http://***?***"),
@@ -29,6 +30,7 @@ def test_more_is_hidden_where_the_end_of_a_login_is_uncertain(url, shown):
 
 def test_a_vips_name_is_no_login():
     assert quotable("tcp://web@docker:80") == "tcp://web@docker:80"
+    assert quotable("token@etcd:2379", may_be_vip=False) == "***@etcd:2379"
     assert quotable("redis://ann:pass@host") == "redis://***@host"
 
 
@@ -70,4 +72,4 @@ def test_options_without_a_place_have_no_login():
 def test_arguments_inside_a_programs_path_are_hidden():
     check = {"kind": "exec", "command": ["/bin/true -p hush"]}
     config = read_config({"node": {"bind": "127.0.0.1"}, "health": {"check": check}})
-    assert describe(config)["health"]["check"]["command"] == ["/bin/true ***"]
+    assert describe(config)["health"]["check"]["command"] == ["/bin/true ..."]

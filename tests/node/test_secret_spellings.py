@@ -29,7 +29,7 @@ from tests.support.host_namespaces import own_namespace
 from tests.support.waiting import until_async
 
 MARKS = ("hush", "4711")
-SIGNS = ["", *"@@@//??##::,,&= '\"\\[]%;+!$é", "%40", "//"]
+SIGNS = ["", *"@@@//??##::,,&= '\"\\[]%;+!$é", "%40", "//", "@127.0.0.1:1/", "@[::1]:1/"]
 KINDS = ("consul", "etcd", "mesos", "marathon", "docker", "kubernetes")
 PLACES = [
     *(f"{scheme}://{{login}}@{{host}}/vips" for scheme in ("http", "HTTPS", "htp")),
@@ -57,9 +57,9 @@ def spell(seed):
     """Each piece between two signs has a mark, so that a secret which is cut anywhere is found too."""
     rng = Random(seed)  # noqa: S311 - of a test
     secret = rng.choice(MARKS) + "".join(rng.choice(SIGNS) + rng.choice(MARKS) for _ in range(rng.randint(1, 3)))
-    user = rng.choice(["ann", "ann.lee", "ann@example.org", ""])
+    user = rng.choice(["ann:", "ann.lee:", "ann@example.org:", ":", ""])
     host = rng.choice(["127.0.0.1:1", "[::1]:1", "localhost:1"])
-    return {"secret": secret, "quoted": quote(secret, safe=""), "login": f"{user}:{secret}", "host": host}
+    return {"secret": secret, "quoted": quote(secret, safe=""), "login": user + secret, "host": host}
 
 
 def checks_with(secret):
@@ -82,9 +82,10 @@ def documents(seed):
     words = spell(seed)
     for place in (text.format(**words) for text in PLACES):
         yield {"source": [{"name": "web", "place": place}]}
-    url = "http://{login}@{host}".format(**words)
-    yield from ({"source": wrong} for wrong in (url, [url], [{"name": "web", "place": [url]}]))
-    yield from ({"store": {"engine": "etcd", "etcd": {"endpoints": value}}} for value in ([url], url))
+    for scheme in ("http://", ""):
+        url = scheme + "{login}@{host}".format(**words)
+        yield from ({"source": wrong} for wrong in (url, [url], [{"name": "web", "place": [url]}]))
+        yield from ({"store": {"engine": "etcd", "etcd": {"endpoints": value}}} for value in ([url], url))
     for check in checks_with(words["secret"]):
         yield {"health": {"check": check}}
         yield {"source": [{"name": "web", "place": "file:/vips", "health": {"check": check}}]}
