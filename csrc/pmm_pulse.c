@@ -654,6 +654,14 @@ void pmm_pulse_introduce(struct pmm_pulse *p, const uint8_t *identified, size_t 
 	pthread_mutex_unlock(&p->lock);
 }
 
+void pmm_pulse_watchdog(struct pmm_pulse *p, double silence)
+{
+	pthread_mutex_lock(&p->lock);
+	p->silence = silence;
+	reschedule(p);
+	pthread_mutex_unlock(&p->lock);
+}
+
 void pmm_pulse_table(struct pmm_pulse *p, uint32_t hash, int report_senders)
 {
 	pthread_mutex_lock(&p->lock);

@@ -1,6 +1,6 @@
 """Time slicing for long computations, so that the API, health checks and kernel updates do not wait for them.
 
-A C thread keeps sending heartbeats while the event loop is blocked, but only for five seconds. Then the node is marked down.
+A C thread keeps sending heartbeats while the event loop is blocked, usually for five seconds. Then the node is marked down.
 """
 
 from __future__ import annotations

@@ -257,6 +257,20 @@ class Pulse:
         self._table_state: tuple[int, bool] | None = None
         self._helpers_wanted = config.indirect_probes
         self._helpers_due = inf
+        self._silence = self._silence_wanted = SILENCE_SECONDS
+        self._silence_due = inf
+
+    def allow_stalls(self, seconds: float, now: float) -> None:
+        """Set the watchdog's timeout, but not below the usual one. A shorter one waits, because undoing work is slow too."""
+        self._silence_wanted = max(SILENCE_SECONDS, seconds)
+        if self._silence_wanted >= self._silence:
+            self._set_watchdog()
+        else:
+            self._silence_due = min(self._silence_due, now + 2 * self._silence)
+
+    def _set_watchdog(self) -> None:
+        self._silence, self._silence_due = self._silence_wanted, inf
+        lib.pmm_pulse_watchdog(self._pulse, self._silence)
 
     async def wait(self, until: float) -> None:
         """Wait for an event, but at most until the next tick. Then the thread need not wake the loop to see that it runs."""
@@ -334,6 +348,8 @@ class Pulse:
             for neighbour in list(self.detector.peers):
                 self.detector.unwatch(neighbour)
             return
+        if now >= self._silence_due:
+            self._set_watchdog()
         if node.me is not self._me:
             self._introduce(node.me)
         table_state = node.table_hash, node.accuses

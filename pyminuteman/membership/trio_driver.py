@@ -75,6 +75,13 @@ def mute_join_warning(membership: Membership) -> None:
     membership._join_warning.cancel()  # noqa: SLF001 - of this module
 
 
+def allow_stalls(membership: Membership, seconds: float) -> None:
+    """For an owner with so much work that one step may hold the event loop this long. Heartbeats go on meanwhile."""
+    pulse = membership._pulse  # noqa: SLF001 - of this module
+    if pulse is not None:
+        pulse.allow_stalls(seconds, trio.current_time())
+
+
 async def stop(membership: Membership) -> None:
     """Deliver what a member has sent, and leave unless it will be back."""
     if membership.leave_at_end:

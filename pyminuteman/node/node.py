@@ -66,7 +66,7 @@ class Parts(NamedTuple):
         )
 
     def _backends_max(self, name: str) -> int | None:
-        """Far more backends than the store has room for would only stall the node, until its peers take it for dead."""
+        """Far more backends than the store has room for would only stall the node, and fill its memory."""
         config = self.configurator.config
         for source in config.sources:
             if source.name == name and source.publish == "all":

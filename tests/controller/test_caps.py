@@ -61,3 +61,15 @@ async def test_drains_and_a_rolling_deploy_work_on_a_node_without_a_reserve(cap,
         full.source.push([vip(API, 14, 15)])
         await trio.sleep(3)
         assert not other.runner.store.shared(f"{OVERFLOW}{full.id}")
+
+
+@on_virtual_clock
+async def test_the_stall_that_a_node_is_allowed_follows_the_size_of_its_sources(monkeypatch):
+    allowed = []
+    monkeypatch.setattr("pyminuteman.controller.loop.allow_stalls", lambda _, seconds: allowed.append(seconds))
+    async with open_cluster() as cluster:
+        node = await cluster.start()
+        for vips, listed in ((CROWD, 300), ([], 0)):
+            node.source.push(vips)
+            await trio.sleep(1)
+            assert allowed[-1] == listed / 4000

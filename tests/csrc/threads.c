@@ -79,6 +79,7 @@ static void *loop(void *argument)
 			pmm_pulse_watch(end->pulse, other->node, other->boot, &other->at, other->identified + 1,
 					other->size - 1, 0.002);
 		pmm_pulse_table(end->pulse, (uint32_t)i / 100, i & 1);
+		pmm_pulse_watchdog(end->pulse, 5 + i % 2);
 		pmm_pulse_helpers(end->pulse, other->node, &end->at, 1);
 		pmm_pulse_suspect(end->pulse, other->node);
 		pmm_pulse_doubts(end->pulse, other->node);

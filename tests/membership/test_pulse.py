@@ -546,3 +546,20 @@ trio.run(main)
     environment = {**os.environ, "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0:glibc.malloc.perturb=69"}
     done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=True, timeout=60)
     assert [0 < float(seconds) < 60 for seconds in done.stdout.split()] == [True, True]
+
+
+def test_a_longer_stall_is_allowed_at_once_and_for_a_while_after_its_reason_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pulse_module, "SILENCE_SECONDS", 0.2)
+    monkeypatch.setattr(pulse_module, "_TICK_SECONDS", 0.05)
+    with ExitStack() as stack:
+        setting = Setting(stack, lambda: PlainRing(cluster="test"), config=HASTY)
+        pulse = setting.pulse
+        pulse.allow_stalls(100, now=0)
+        pulse.take()
+        before = pulse.metrics()["pulse_silences_total"]
+        pulse.allow_stalls(0, now=1)
+        pulse.follow(setting.node, 100)
+        time.sleep(0.6)
+        assert pulse.metrics()["pulse_silences_total"] == before
+        pulse.follow(setting.node, 201)
+        until(lambda: pulse.metrics()["pulse_silences_total"] > before)
