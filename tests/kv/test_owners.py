@@ -158,6 +158,13 @@ def test_parts_of_a_log_that_is_not_shown_yet_count_too() -> None:
         held.receive(parts[3])
 
 
+def test_a_full_table_takes_the_log_of_an_owner_that_has_restarted() -> None:
+    held = table(entries_max=2)
+    feed(held, log(a=b"", b=b""))
+    feed(held, log(epoch=EPOCH + 1, c=b"", d=b""), part_bytes=1)
+    assert [entry.key for entry in held.entries("")] == ["c", "d"]
+
+
 def test_too_many_gaps_are_refused() -> None:
     held = table(keys_max=1000, entries_max=1000)
     source = log()
