@@ -103,8 +103,8 @@ def _beyond_cap(config: Configuration, entries: int) -> list[Remark]:
     if entries < cap - reserve_of(cap):
         return []
     text = (
-        f"the VIP files need {entries:,} entries of the store, and this cap of {cap:,} has no room for that. "
-        "Some VIPs or backends would be left out, so raise it on all nodes"
+        f"the VIP files need {entries:,} entries of the store, and this cap of {cap:,} leaves little or no room. "
+        "Some VIPs or backends may be left out, so raise it on all nodes"
     )
     return [Remark(f"store.limits.{name}", text)]
 

@@ -36,14 +36,11 @@ def test_a_large_vip_that_returns_gets_some_backends_although_its_room_is_taken(
     assert len(published.keys() & shop.keys()) == 5
 
 
-def test_vips_that_are_added_one_by_one_leave_the_reserve():
-    room, wanted, published = Room(), {}, {}
-    for number in range(110):
-        wanted = wanted | entries(number, [80])
-        published = room.fit(wanted, published, 200, 10)
-    assert len(published) == 190
+@pytest.mark.parametrize("published", [0, 196])
+def test_after_a_restart_everything_is_published_if_it_fits(published):
+    everything = entries("crowd", range(196)) | entries("shop", [1, 2])
+    assert Room().fit(everything, entries("crowd", range(published)), 200, 10) == everything
 
 
-def test_a_node_that_has_lost_its_entries_publishes_all_that_fit_before():
-    everything = entries("crowd", range(196))
-    assert Room().fit(everything, {}, 200, 10) == everything
+def test_vips_that_do_not_all_fit_leave_the_reserve():
+    assert len(Room().fit(entries("crowd", range(200)), {}, 200, 10)) == 190

@@ -75,10 +75,11 @@ class Publisher:
         size, reserve = rooms[self._nearest_limit]
         return claims._replace(entries=self._room.fit(claims.entries, self._before, size - others, reserve))
 
-    def has_room_for(self, entries: int) -> bool:
+    def has_room_for(self, entries: int, nodes: int) -> bool:
         """Whether so many entries fit below both caps, as of the last :meth:`fit`."""
         limits, (own, foreign) = self._store.limits, self._beside_ours
-        return entries <= min(limits.own_keys_max - own, limits.entries_max - foreign)
+        margin = reserve_of(limits.entries_max, nodes) // 2  # other nodes may take the same room at this moment
+        return entries <= min(limits.own_keys_max - own, limits.entries_max - foreign - margin)
 
     def room_beside(self, entries: int) -> int:
         """How many entries of less importance this node may publish beside so many others, as of the last :meth:`fit`."""

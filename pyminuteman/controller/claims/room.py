@@ -4,7 +4,6 @@
 2. New VIPs leave a reserve free. A VIP that has been working may use half of it, so that its deploy can take several steps.
 3. The rest of the reserve is for the reports on drains and the results of checks.
 4. The reserve takes no room that the claims have had, as under a release without one. A VIP that has shrunk may grow back.
-5. A node without entries may have lost them, so it publishes all its claims if they fit at all.
 """
 
 from __future__ import annotations
@@ -16,7 +15,6 @@ from typing import Final
 from pyminuteman.controller.claims.entries import PREFIX, PREFIXES
 
 _RESERVE_MAX: Final = 50
-_RESERVE_MIN: Final = 3
 _SHRUNK_MAX: Final = 256
 
 
@@ -42,9 +40,7 @@ class Room:
     def fit(self, wanted: dict[str, bytes], published: Collection[str], size: int, reserve: int) -> dict[str, bytes]:
         """The entries to publish, where there is room for ``size`` with the reserve."""
         were_cut, self.cut_short = set(self.cut_short), []
-        if len(wanted) <= size - reserve:
-            return wanted
-        if len(wanted) <= size - _RESERVE_MIN and not any(key.startswith(PREFIXES) for key in published):
+        if len(wanted) <= size:
             return wanted
         freed = Counter(head_key(key) for key in published if key not in wanted and key.startswith(PREFIXES))
         new = _new_keys(wanted, published)
@@ -54,7 +50,7 @@ class Room:
         waiting = {head: keys[freed[head] :] for head, keys in new.items()}
         used = len(wanted) - sum(map(len, waiting.values()))
         working = {head for head in new if head in published}.union(self._shrunk_by) - were_cut
-        limit_of_new = had if len(wanted) <= had else size - reserve
+        limit_of_new = size - reserve
         limit_of_working = max(had, size - reserve // 2)
         left_out: set[str] = set()
         for head in sorted(waiting, key=lambda head: (head not in working, head in were_cut)):
