@@ -18,8 +18,8 @@ _PLAIN_HOST: Final = re.compile(r"(?:\d+(?:\.\d+){3}|\[[0-9a-fA-F]*:[0-9a-fA-F:.
 """An address, or a domain without a port, and no login. In ``ann.lee:12/x@host``, the port may be a password's beginning."""
 _NOT_A_PORT: Final = re.compile(r"(?s)^([^/?#:\[]*:)(?!\d*(?:[/?#,]|$)).+")
 _NEXT_URL: Final = re.compile(r",(?=https?://)")
-_FILE_OPTIONS: Final = re.compile(r"[?#&](?:token-file|password-file|ca|cert|key|socket)=/[^&:]*(?=&|$)")
-"""The paths of a systemd instance have an ``@``, as in ``/run/credentials/minuteman@blue.service/token``."""
+_PLAIN_OPTIONS: Final = re.compile(r"[?#&](?:(?:token-file|password-file|ca|cert|key|socket)=/|user=)[^&:]*(?=&|$)")
+"""A user's name may have an ``@``, and so do a systemd instance's paths: ``/run/credentials/minuteman@blue.service/token``."""
 
 
 def hide_secrets(text: str) -> str:
@@ -69,7 +69,7 @@ def _split(url: str) -> tuple[str, str, str]:
     authority = _beginning(_AUTHORITY, rest)
     searched = authority
     if not _PLAIN_HOST.fullmatch(authority):
-        searched = _FILE_OPTIONS.sub(lambda option: option[0].replace("@", "_"), rest)
+        searched = _PLAIN_OPTIONS.sub(lambda option: option[0].replace("@", "_"), rest)
     end = searched.rfind("@") + 1
     return scheme, rest[:end].removesuffix("@"), rest[end:]
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from pyminuteman._util.urls import quotable
 from pyminuteman.cli.options import PATH, Verb
 from pyminuteman.errors import ConfigurationError
 
@@ -44,7 +45,7 @@ def _pairs(_context: click.Context, _parameter: click.Parameter, texts: tuple[st
     for text in texts:
         key, equals, value = text.partition("=")
         if not equals or "." not in key:
-            raise click.BadParameter(f"{text!r} is not SECTION.KEY=VALUE, as in node.name=web1")
+            raise click.BadParameter(f"{quotable(text, may_be_vip=False)!r} is not SECTION.KEY=VALUE, as in node.name=web1")
         pairs[key] = value
     return pairs
 

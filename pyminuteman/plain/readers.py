@@ -21,6 +21,8 @@ from pyminuteman.plain.fields import Invalid, Place, closest, short
 
 _LIST_MAX: Final = 10_000
 _PATH_MAX: Final = 4096
+_NEVER_QUOTED: Final = frozenset({"endpoints", "key_file", "password_file", "token_file"})
+"""A wrong value may be the secret itself, or a piece of a URL that was cut at a password's comma."""
 _TYPES: Final[dict[type, str]] = {str: "a string", list: "a list", dict: "a table"}
 
 
@@ -67,6 +69,8 @@ def _is_time(place: Place) -> bool:
 
 
 def _invalid(place: Place, value: object, accepted: str) -> Invalid:
+    if _name(place) in _NEVER_QUOTED:
+        return Invalid(place, f"{_name(place)} has a value that is not {accepted}")
     return Invalid(place, f"{_name(place)} {short(value, may_be_vip=False)} is not {accepted}")
 
 

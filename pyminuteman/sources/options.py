@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
-from pyminuteman._util.urls import hide_secrets, logins_in
+from pyminuteman._util.urls import HIDDEN, hide_secrets, logins_in
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.extras import MissingExtra, needs_extra
 from pyminuteman.plain import typed
@@ -211,6 +211,8 @@ def _unknown(text: str, kind: str) -> str:
     if text.startswith(("/", ".", "~")) or not text.partition(":")[1]:
         return f"{short(hide_secrets(text))} has no kind; {known}. For files: {short('file:' + hide_secrets(text))}"
     close = closest(kind, names)
+    if "@" in text and not text.startswith(f"{kind}://"):  # in TOKEN:x@host, the secret stands where the kind should
+        kind = HIDDEN
     kind = hide_secrets(kind)
     return f"kind {short(kind)} is not known{f' (did you mean {close!r}?)' if close else ''}; {known}"
 

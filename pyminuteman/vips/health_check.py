@@ -168,8 +168,12 @@ class HealthCheck:
 
 def without_secrets(text: str) -> str:
     """The text of a check for a message. It ends where a query, a table or an argument begins, which may hold a secret."""
-    shown = re.sub(r"(?is)exec:.*", lambda command: hide_arguments(command[0]), quotable(text))
-    return re.sub(r"(?s)(?:(?<=[{?])|(?<=\s-)).+", "...", shown)
+    shown = re.sub(r"(?is)exec:.*", lambda command: hide_arguments(command[0]), text)
+    shown = re.sub(r"(?s)(?:(?<=[{?=])|(?<=\s-)).+", "...", shown)
+    if shown.count("@") < text.count("@"):  # the cut may have gone through a URL's login
+        return re.sub(r"(?s)(?<=:).+", "...", shown)
+    start, mark, rest = shown.partition("?")
+    return quotable(start) + mark + rest
 
 
 def _require(is_right: object) -> None:

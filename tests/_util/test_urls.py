@@ -17,7 +17,7 @@ from pyminuteman.sources.tags import shown_value
         ("http://10.0.0.1:80/new@1.json", "http://10.0.0.1:80/new@1.json"),
         ("https://cdn.example.org/vips@2/a.json", "https://cdn.example.org/vips@2/a.json"),
         ("http://ann.lee:12/x@host/vips", "http://***@host/vips"),
-        ("http://host/vips?user=ann@home&key=x", "http://***?***"),
+        ("http://host/vips?owner=ann@home&key=x", "http://***?***"),
         ("http://a:b@one:80,http://a:b@two:80", "http://***@one:80,http://***@two:80"),
         ("http://ann:cut", "http://ann:***"),
         ("ann:pass@host", "***@host"),
@@ -41,6 +41,7 @@ def test_a_vips_name_is_no_login():
         ("consul:http://host:8500?datacenter=a@b", "consul:http://***?***"),
         ("consul:http://host:8500?token-file=/run/a@b/token", "consul:http://host:8500?token-file=/run/a@b/token"),
         ("http://ann:p@ss@host/v?key=x#socket=/run/a@b/s", "http://***@host/v?***#socket=/run/a@b/s"),
+        ("etcd:http://host:2379/v?user=a@b&password-file=/p", "etcd:http://host:2379/v?user=a@b&password-file=/p"),
         ("file:/etc/a:b@c", "file:/etc/a:b@c"),
     ],
 )
@@ -63,6 +64,10 @@ def test_a_tags_long_login_is_hidden_before_the_tag_is_cut():
 def test_a_harmless_at_sign_is_neither_refused_nor_called_a_password(place):
     config = read_config({"node": {"bind": "127.0.0.1"}, "source": [{"name": "web", "place": place}]})
     assert "password" not in str(all_remarks(config))
+
+
+def test_an_at_sign_in_an_argument_does_not_uncover_the_rest():
+    assert shown_value("check", "exec:psql -p hu@sh") == "exec:..."
 
 
 def test_options_without_a_place_have_no_login():

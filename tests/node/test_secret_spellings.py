@@ -36,6 +36,7 @@ PLACES = [
     "http://{host}/vips?token={secret}",
     "HTTP://{login}@{host}/vips?team=7&token={secret}#interval=9",
     "{login}@{host}/vips",
+    "{quoted}:x@{host}/vips",
     "file:http://{login}@{host}/vips",
     "etcd:http://ann:p@hush/{quoted}@localhost/vips",
     "consul:http://{host}#token={quoted}",
@@ -68,6 +69,8 @@ def checks_with(secret):
         f"http://ann:{secret}@host/up",
         f"exec:/bin/psql postgresql://ann:{secret}@host",
         f"exec:/bin/true {secret}",
+        f"exec:PGPASSWORD={secret} psql",
+        f"mysqladmin password={secret}",
         {"kind": "exec", "command": [f"/bin/true -p {secret}"]},
         {"kind": "http", "path": f"/up?key={secret}"},
         {"kind": "https", "headers": {"Key": secret}},
@@ -86,6 +89,10 @@ def documents(seed):
         url = scheme + "{login}@{host}".format(**words)
         yield from ({"source": wrong} for wrong in (url, [url], [{"name": "web", "place": [url]}]))
         yield from ({"store": {"engine": "etcd", "etcd": {"endpoints": value}}} for value in ([url], url))
+    yield {"cluster": {"key_file": words["secret"]}}
+    yield {"api": {"token_file": words["secret"]}}
+    yield {"store": {"etcd": {"password_file": words["secret"]}}}
+    yield {"store": {"etcd": {"endpoints": ["{host}?token={secret}".format(**words)]}}}
     for check in checks_with(words["secret"]):
         yield {"health": {"check": check}}
         yield {"source": [{"name": "web", "place": "file:/vips", "health": {"check": check}}]}
@@ -138,6 +145,12 @@ async def test_a_command_that_repeats_its_arguments_or_only_the_secret(arguments
         with pytest.raises(CheckFailed) as caught:
             await CommandCheck(command, environment=(("SAID", words["secret"]),)).run()
         assert not leaks(caught.value), command
+
+
+def test_a_mistyped_override():
+    done = CliRunner().invoke(root, ["check-config", "--set", "store.etcd.endpoints:http://ann:hush@localhost"])
+    assert "is not SECTION.KEY=VALUE" in done.output
+    assert not leaks(done.output)
 
 
 def is_valid(place):

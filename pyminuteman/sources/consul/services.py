@@ -227,7 +227,10 @@ class _ServiceTags:
                 candidates.setdefault(name, []).append(value)
             elif not is_claim(tag) and name != _BACKUP:
                 known = ", ".join(sorted({*SETTINGS, _BACKUP, "vip"}))
-                claims.problem(self._service, f"unknown tag {TAG_PREFIX + without_secrets(tag)!r:.60}; valid tags are {known}")
+                shown = without_secrets(tag)
+                if value and name.isidentifier():
+                    shown = f"{name}={without_secrets(value)}"
+                claims.problem(self._service, f"unknown tag {TAG_PREFIX + shown!r:.60}; valid tags are {known}")
         settings: dict[str, str] = {}
         for name, values in candidates.items():
             chosen = values[0]
