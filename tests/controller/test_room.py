@@ -33,13 +33,18 @@ def test_a_large_vip_that_returns_gets_some_backends_although_its_room_is_taken(
     published = shop
     for wanted in (crowd | shop, crowd, crowd | shop):
         published = room.fit(wanted, published, 200, 10)
-    assert len(published.keys() & shop.keys()) == 5
+    assert len(published.keys() & shop.keys()) == 10
 
 
 @pytest.mark.parametrize("published", [0, 196])
 def test_after_a_restart_everything_is_published_if_it_fits(published):
     everything = entries("crowd", range(196)) | entries("shop", [1, 2])
     assert Room().fit(everything, entries("crowd", range(published)), 200, 10) == everything
+
+
+def test_a_deploy_goes_on_after_a_restart_of_a_full_node():
+    published, shop = entries("crowd", range(196)) | entries("shop", [2]), entries("shop", [2, 3])
+    assert shop.keys() <= Room().fit(entries("crowd", range(300)) | shop, published, 200, 10).keys()
 
 
 def test_vips_that_do_not_all_fit_leave_the_reserve():

@@ -1,9 +1,8 @@
 """Chooses the claims' entries that are published when not all of them fit into the store. Pure.
 
 1. An entry that is published stays, and the room that a VIP frees is first for its own new entries.
-2. New VIPs leave a reserve free. A VIP that has been working may use half of it, so that its deploy can take several steps.
-3. The rest of the reserve is for the reports on drains and the results of checks.
-4. The reserve takes no room that the claims have had, as under a release without one. A VIP that has shrunk may grow back.
+2. New VIPs leave a reserve free. A VIP that has been working may use it, so that its deploy can take several steps.
+3. What is left of the reserve is for the reports on drains and the results of checks.
 """
 
 from __future__ import annotations
@@ -35,7 +34,6 @@ class Room:
         self.cut_short: list[str] = []
         self._shrunk_by = Counter[str]()
         """By head. A rolling deploy removes a backend before it adds one, and a VIP vanishes while its container restarts."""
-        self._most_used = 0
 
     def fit(self, wanted: dict[str, bytes], published: Collection[str], size: int, reserve: int) -> dict[str, bytes]:
         """The entries to publish, where there is room for ``size`` with the reserve."""
@@ -44,20 +42,16 @@ class Room:
             return wanted
         freed = Counter(head_key(key) for key in published if key not in wanted and key.startswith(PREFIXES))
         new = _new_keys(wanted, published)
-        self._most_used = max(self._most_used, len(wanted) - sum(map(len, new.values())) + freed.total())
-        had = min(self._most_used, size)
         self._shrunk_by += freed
         waiting = {head: keys[freed[head] :] for head, keys in new.items()}
         used = len(wanted) - sum(map(len, waiting.values()))
         working = {head for head in new if head in published}.union(self._shrunk_by) - were_cut
-        limit_of_new = size - reserve
-        limit_of_working = max(had, size - reserve // 2)
         left_out: set[str] = set()
         for head in sorted(waiting, key=lambda head: (head not in working, head in were_cut)):
             keys = waiting[head]
-            grown_back = min(self._shrunk_by[head] - freed[head], limit_of_working - used)
-            count = min(len(keys), max(0, limit_of_new - used, grown_back))
-            if head in working and used + len(keys) <= limit_of_working:
+            grown_back = min(self._shrunk_by[head] - freed[head], size - used)
+            count = min(len(keys), max(0, size - reserve - used, grown_back))
+            if head in working and used + len(keys) <= size:
                 count = len(keys)
             used += count
             self._shrunk_by[head] -= len(new[head]) - len(keys[count:])
