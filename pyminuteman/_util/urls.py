@@ -14,8 +14,10 @@ _SCHEME: Final = re.compile(r"(?i)\s*(?:[\w.+-]+:\s*(?=https?:|tcp:))?(?:[\w.+-]
 _PATH: Final = re.compile(r"(?i)(?:https?:|unix:)?/(?!/)[^:?]*(?:\?|$)|(?:unix:)?///|\?[a-z-]+=")
 """A place without a host: a path, or only options."""
 _AUTHORITY: Final = re.compile(r"[^/?#]*")
-_PLAIN_HOST: Final = re.compile(r"(?:\d+(?:\.\d+){3}|\[[0-9a-fA-F]*:[0-9a-fA-F:.]+\])(?::\d+)?|[a-z0-9.-]+\.[a-z]+")
-"""An address, or a domain without a port, and no login. In ``ann.lee:12/x@host``, the port may be a password's beginning."""
+_PLAIN_HOST: Final = re.compile(r"(?:.*@)?(?:\d+(?:\.\d+){3}|\[[0-9a-fA-F]*:[0-9a-fA-F:.]+\])(?::\d+)?|[a-z0-9.-]+\.[a-z]+")
+"""An address, or a domain with neither a port nor a login. In ``ann.lee:12/x@host``, the port may be a password's beginning."""
+_LATER_HOST: Final = re.compile(r"@(?![\w.-]+\.(?:json|toml|ya?ml)(?:[?#]|$)|\d+(?:[/?#]|$))")
+"""An ``@`` that a host may follow, unlike those in ``new@1.json`` and ``vips@2/``."""
 _NOT_A_PORT: Final = re.compile(r"(?s)^([^/?#:\[]*:)(?!\d*(?:[/?#,]|$)).+")
 _NEXT_URL: Final = re.compile(r",(?=https?://)")
 _PLAIN_OPTIONS: Final = re.compile(r"[?#&](?:(?:token-file|password-file|ca|cert|key|socket)=/|user=)[^&:]*(?=&|$)")
@@ -68,7 +70,8 @@ def _split(url: str) -> tuple[str, str, str]:
     rest = url.removeprefix(scheme)
     authority = _beginning(_AUTHORITY, rest)
     searched = authority
-    if not _PLAIN_HOST.fullmatch(authority):
+    may_be_cut = "@" in authority and _LATER_HOST.search(rest, len(authority))  # a password may hold an address
+    if may_be_cut or not _PLAIN_HOST.fullmatch(authority):
         searched = _PLAIN_OPTIONS.sub(lambda option: option[0].replace("@", "_"), rest)
     end = searched.rfind("@") + 1
     return scheme, rest[:end].removesuffix("@"), rest[end:]

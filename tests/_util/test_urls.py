@@ -13,7 +13,8 @@ from pyminuteman.sources.tags import shown_value
 @pytest.mark.parametrize(
     ("url", "shown"),
     [
-        ("http://ann@example.org:p@ss@10.0.0.1/new@1.json?key=x", "http://***@1.json?***"),
+        ("http://ann@example.org:p@ss@10.0.0.1/new@1.json?key=x", "http://***@10.0.0.1/new@1.json?***"),
+        ("http://ann:p@10.0.0.1/ss@host/a.json", "http://***@host/a.json"),
         ("http://10.0.0.1:80/new@1.json", "http://10.0.0.1:80/new@1.json"),
         ("https://cdn.example.org/vips@2/a.json", "https://cdn.example.org/vips@2/a.json"),
         ("http://ann.lee:12/x@host/vips", "http://***@host/vips"),

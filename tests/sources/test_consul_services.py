@@ -283,6 +283,12 @@ def test_an_unknown_tag_is_reported_and_ignored() -> None:
     assert f"unknown tag 'minuteman.schedular=rr'; valid tags are {valid}" in reasons(state)
 
 
+def test_a_tag_with_a_colon_for_its_equals_sign_is_reported_without_its_query() -> None:
+    assert "unknown tag 'minuteman.check:http:/up?...'" in reasons(
+        tagged(instance(1, "vip=tcp://11.0.0.1:80", "check:http:/up?key=hush"))
+    )
+
+
 def test_where_instances_disagree_the_first_has_it() -> None:
     tags = "vip=tcp://11.0.0.1:80"
     state = tagged(instance(1, tags), instance(2, tags, "scheduler=wrr"), instance(3, tags, "scheduler=rr"))
