@@ -58,6 +58,7 @@ async def test_drains_and_a_rolling_deploy_work_on_a_node_without_a_reserve(cap,
                 full.source.push([*CROWD, vip(API, *hosts)])
                 await all_have(nodes, dict.fromkeys(hosts, 1), API)
         assert full.runner.state.resolutions.keys() == working
+        assert other.runner.store.shared(f"{OVERFLOW}{full.id}")
         full.source.push([vip(API, 14, 15)])
         await trio.sleep(3)
         assert not other.runner.store.shared(f"{OVERFLOW}{full.id}")
