@@ -123,7 +123,7 @@ class AsyncDaemonClient:
         return await self._run(verbs.wait_balanced(self._source.name, timeout_seconds, anyio.current_time))
 
     async def wait_ready(
-        self, backend: str | Backend, *, vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+        self, backend: str | Backend, *, vip: str | VIP | None = None, timeout_seconds: float = _WAIT_SECONDS
     ) -> None:
         """Wait until a backend is ready, as :meth:`pyminuteman.node.Node.wait_ready` does, or raise ``NotReady``.
 
@@ -132,27 +132,27 @@ class AsyncDaemonClient:
         await self._run(verbs.wait_ready(backend, vip, timeout_seconds, anyio.current_time))
 
     async def wait_drained(
-        self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, timeout_seconds: float = _WAIT_SECONDS
     ) -> None:
         """Wait until a drain has finished, as :meth:`pyminuteman.node.Node.wait_drained` does, or raise ``NotDrained``."""
         await self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, anyio.current_time))
 
-    async def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
+    async def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
         """Take a node, or a backend, out of service on all nodes; connections that it has continue.
 
         Args:
             node: Name, label or id.
             backend: Instead of a node, a ``Backend`` or an address and port: ``10.0.0.5:8080``.
-            vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all.
+            vip: Only behind this ``VIP``, or the one with this key: ``tcp://198.18.0.1:80``; None for all.
             reason: Shown with the drain on all nodes.
         """
         await self._run(verbs.mark("/v1/drain", verbs.target(node, backend, vip), reason))
 
-    async def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
+    async def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
         """Undo a drain. Name the target as in :meth:`drain`."""
         await self._run(verbs.mark("/v1/undrain", verbs.target(node, backend, vip), reason))
 
-    async def set_weight(self, backend: str | Backend, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
+    async def set_weight(self, backend: str | Backend, weight: int | None, *, vip: str | VIP | None = None, reason: str = "") -> None:
         """Override a backend's weight (0 to 65535) on all nodes; None restores the source's weight."""
         await self._post("/v1/weight", schema.Done, verbs.target("", backend, vip), weight=weight, reason=reason)
 

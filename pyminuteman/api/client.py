@@ -279,7 +279,7 @@ class DaemonClient:
         self._source.warn_of_foreign(removed)
         return self._run(verbs.wait_balanced(self._source.name, timeout_seconds, _now))
 
-    def wait_ready(self, backend: str | Backend, *, vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS) -> None:
+    def wait_ready(self, backend: str | Backend, *, vip: str | VIP | None = None, timeout_seconds: float = _WAIT_SECONDS) -> None:
         """Wait until a backend is ready, as :meth:`pyminuteman.node.Node.wait_ready` does, or raise ``NotReady``.
 
         A wait outlasts a restart of the daemon. If the daemon is still away at the end, it raises ``DaemonUnreachable``.
@@ -289,20 +289,20 @@ class DaemonClient:
         self._run(verbs.wait_ready(backend, vip, timeout_seconds, _now))
 
     def wait_drained(
-        self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, timeout_seconds: float = _WAIT_SECONDS
     ) -> None:
         """Wait until a drain has finished, as :meth:`pyminuteman.node.Node.wait_drained` does, or raise ``NotDrained``."""
         from pyminuteman.api import verbs  # noqa: PLC0415
 
         self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, _now))
 
-    def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
+    def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
         """Take a node, or a backend, out of service on all hosts, as :meth:`pyminuteman.node.Node.drain` does."""
         from pyminuteman.api import verbs  # noqa: PLC0415
 
         self._run(verbs.mark("/v1/drain", verbs.target(node, backend, vip), reason))
 
-    def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
+    def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
         """Undo a drain. Name the target as in :meth:`drain`."""
         from pyminuteman.api import verbs  # noqa: PLC0415
 

@@ -21,6 +21,7 @@ from pyminuteman.api.waiting import (
     not_drained,
     not_in_kernel,
     not_ready,
+    vip_text,
 )
 from pyminuteman.vips.model import VIP, Backend
 
@@ -45,9 +46,9 @@ Steps: TypeAlias = Generator[Call | Pause, Any, T]
 Clock = Callable[[], float]
 
 
-def target(node: str, backend: str | Backend, vip: str | None) -> dict[str, str]:
+def target(node: str, backend: str | Backend, vip: str | VIP | None) -> dict[str, str]:
     """The arguments that are set; the daemon validates the combination."""
-    named = {"node": str(node or ""), "backend": backend_text(backend or ""), "vip": str(vip or "")}
+    named = {"node": str(node or ""), "backend": backend_text(backend or ""), "vip": vip_text(vip)}
     return {key: value for key, value in named.items() if value}
 
 
@@ -88,7 +89,7 @@ def wait_balanced(source: str, seconds: float, now: Clock) -> Steps[schema.HeldB
     return last.held_back
 
 
-def wait_ready(backend: str | Backend, vip: str | None, seconds: float, now: Clock) -> Steps[None]:
+def wait_ready(backend: str | Backend, vip: str | VIP | None, seconds: float, now: Clock) -> Steps[None]:
     """Wait until a backend is ready."""
     last = yield from _wait({"until": "ready", **target("", backend, vip)}, seconds, now)
     if not last.over:

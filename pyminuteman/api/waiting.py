@@ -10,7 +10,7 @@ from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.api.schema import Problem
 from pyminuteman.errors import MinutemanError
-from pyminuteman.vips.model import Backend
+from pyminuteman.vips.model import VIP, Backend
 
 POLL_SECONDS: Final = 0.2
 _SHOWN_MAX: Final = 10
@@ -42,6 +42,13 @@ class NotDrained(MinutemanError):
 def backend_text(backend: str | Backend) -> str:
     """A backend's address and port, as operations name it."""
     return str(backend.key if isinstance(backend, Backend) else backend)
+
+
+def vip_text(vip: str | VIP | None) -> str:
+    """A VIP's key, as operations name it; empty for None, which means all VIPs."""
+    if isinstance(vip, VIP):
+        return str(vip.key)
+    return str(vip or "")
 
 
 def check_timeout(seconds: float) -> None:
