@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 
 class MinutemanError(Exception):
     """Base class of the exceptions that this package raises on purpose."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Python would call the class with ``args``, but many constructors here take other arguments."""
+        usual = super().__reduce__()  # the class, its arguments, and the attributes if there are any
+        return _rebuild, (type(self), usual[1]), *usual[2:]
+
+
+def _rebuild(kind: type[MinutemanError], arguments: tuple[Any, ...]) -> MinutemanError:
+    error = kind.__new__(kind, *arguments)
+    super(MinutemanError, error).__init__(*arguments)  # a built-in base such as OSError keeps its fields there
+    return error
 
 
 class NoTrioLoop(MinutemanError, RuntimeError):
