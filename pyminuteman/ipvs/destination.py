@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import IntEnum, IntFlag
 from socket import inet_pton
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from pyminuteman._util.arguments import check_kind
 from pyminuteman.addresses import IPV4, IPV6, PORT_MAX, Address, format_address, format_endpoint, parse_address
@@ -51,6 +51,10 @@ class TunnelFlags(IntFlag):
     CHECKSUM = 1
     REMOTE_CHECKSUM = 2
     """Remote checksum offload; GUE only."""
+
+
+CHECKSUM_NAMES: Final = {"none": TunnelFlags.NONE, "sum": TunnelFlags.CHECKSUM, "remote": TunnelFlags.REMOTE_CHECKSUM}
+"""The values of ``checksum`` in a table file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,9 +237,27 @@ class Destination(records.Packed):
         """``10.0.0.5:8080``."""
         return format_endpoint(self.address, self.port)
 
+    def to_dict(self) -> dict[str, Any]:
+        """Plain data with the keys of a table file. Unset settings are None."""
+        return {
+            "address": self.address,
+            "port": self.port,
+            "weight": self.weight,
+            "forward": _name_of(ForwardingMethod, self.forward),
+            "upper_threshold": self.upper_threshold,
+            "lower_threshold": self.lower_threshold,
+            "tunnel": _plain_tunnel(self.tunnel) if self.tunnel else None,
+        }
+
     def __repr__(self) -> str:
-        method = self.forward.name.lower() if isinstance(self.forward, ForwardingMethod) else self.forward
-        return f"<Destination {self} weight {self.weight} {method}>"
+        words = [f"{self} weight {self.weight} {_name_of(ForwardingMethod, self.forward)}"]
+        if self.tunnel and self.tunnel.type != TunnelType.IPIP:
+            words += [f"{name} {value}" for name, value in _plain_tunnel(self.tunnel).items() if value]
+        if self.upper_threshold:
+            words.append(f"upper threshold {self.upper_threshold}")
+        if self.lower_threshold:
+            words.append(f"lower threshold {self.lower_threshold}")
+        return f"<Destination {' '.join(words)}>"
 
 
 # The class is frozen. Its slots' own setters take half the time of object.__setattr__, which looks the name up each time.
@@ -247,6 +269,16 @@ _set_upper_threshold: Final = vars(Destination)["upper_threshold"].__set__
 _set_lower_threshold: Final = vars(Destination)["lower_threshold"].__set__
 _set_tunnel: Final = vars(Destination)["tunnel"].__set__
 _set_packed: Final = vars(Destination)["packed"].__set__
+
+
+def _name_of(kind: type[IntEnum], value: int) -> str | int:
+    """The name of an enum's member. A newer kernel may have a value without one."""
+    return kind(value).name.lower() if value in kind._value2member_map_ else value
+
+
+def _plain_tunnel(tunnel: Tunnel) -> dict[str, Any]:
+    checksum = next((name for name, flags in CHECKSUM_NAMES.items() if flags == tunnel.flags), "none")
+    return {"type": _name_of(TunnelType, tunnel.type), "port": tunnel.port or None, "checksum": checksum}
 
 
 def _is_unicast(address: bytes) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum, IntFlag
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.strings import parse_digits
@@ -52,6 +52,24 @@ _ONE_PACKET: Final = int(ServiceFlags.ONE_PACKET)
 _KNOWN_FLAGS: Final = int(
     ServiceFlags.ONE_PACKET | ServiceFlags.SCHEDULER_1 | ServiceFlags.SCHEDULER_2 | ServiceFlags.SCHEDULER_3
 )
+
+
+def flags_of(scheduler: str) -> dict[str, ServiceFlags]:
+    """The flags that a service of that scheduler may have, by name."""
+    first, second = ("flag-1", "flag-2")
+    if scheduler in {"sh", "mh"}:
+        first, second = f"{scheduler}-fallback", f"{scheduler}-port"
+    return {
+        "ops": ServiceFlags.ONE_PACKET,
+        first: ServiceFlags.SCHEDULER_1,
+        second: ServiceFlags.SCHEDULER_2,
+        "flag-3": ServiceFlags.SCHEDULER_3,
+    }
+
+
+def flag_names(scheduler: str, flags: ServiceFlags) -> list[str]:
+    """The names of all set flags, such as ``["ops", "mh-port"]``. ipvsadm's listing omits ``flag-3`` of ``sh`` and ``mh``."""
+    return [name for name, flag in flags_of(scheduler).items() if flags & flag]
 
 
 def _check_name(what: str, name: str) -> bytes:
@@ -161,6 +179,11 @@ class Persistence:
     netmask: str = ""
     """Clients that count as one. IPv4: a mask (``255.255.255.0``) or a prefix length; IPv6: a prefix length, 1 to 128.
     If empty, each address is a separate client. A service stores it in the form that ipvsadm prints."""
+
+
+def plain_persistence(persistence: Persistence | None) -> dict[str, Any] | None:
+    """The value of ``persistence`` in files."""
+    return {"timeout": persistence.timeout_seconds, "netmask": persistence.netmask or None} if persistence else None
 
 
 _PERSISTENCE_MAX: Final = 31 * 86400
@@ -303,8 +326,31 @@ class Service(records.Packed):
         object.__setattr__(self, "packed", bytes(packed[: records.SERVICE_SIZE]))
         return self
 
+    def to_dict(self) -> dict[str, Any]:
+        """Plain data with the keys of a table file, but without ``destination``. Unset settings are None."""
+        key = self.key
+        identity: dict[str, Any]
+        if key.mark:
+            identity = {"fwmark": key.mark, "family": "ipv6" if key.family == IPV6 else "ipv4"}
+        else:
+            name = key.protocol.name.lower() if isinstance(key.protocol, Protocol) else str(key.protocol)
+            identity = {"protocol": name, "address": key.address, "port": key.port}
+        return identity | {
+            "scheduler": self.scheduler,
+            "flags": flag_names(self.scheduler, self.flags),
+            "persistence": plain_persistence(self.persistence),
+            "engine": self.persistence_engine or None,
+        }
+
     def __repr__(self) -> str:
-        return f"<Service {self.key} {self.scheduler}>"
+        words = [str(self.key), self.scheduler, *flag_names(self.scheduler, self.flags)]
+        if self.persistence:
+            words.append(f"persistent {self.persistence.timeout_seconds} s")
+            if self.persistence.netmask:
+                words.append(f"netmask {self.persistence.netmask}")
+        if self.persistence_engine:
+            words.append(f"engine {self.persistence_engine}")
+        return f"<Service {' '.join(words)}>"
 
 
 def key_of(service: Service | ServiceKey) -> ServiceKey:

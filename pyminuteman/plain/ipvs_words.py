@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from pyminuteman.ipvs.destination import ForwardingMethod
-from pyminuteman.ipvs.service import Persistence, Protocol, ServiceFlags
+from pyminuteman.ipvs.service import Persistence, Protocol, ServiceFlags, flags_of
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import Invalid, Place, as_table, get, number, short
 
@@ -19,27 +19,8 @@ FORWARD_WORDS: Final = {
 }
 """Aliases from keepalived, ipvsadm and common usage."""
 PERSISTENCE_KEYS: Final = frozenset({"timeout", "netmask"})
-_ONE_PACKET: Final = "ops"
 _TIMEOUTS: Final = (1, 31 * 86400)  # seconds; ipvsadm's MAX_TIMEOUT
 _NETMASK_MAX: Final = 15  # of 255.255.255.255
-
-
-def flags_of(scheduler: str) -> dict[str, ServiceFlags]:
-    """The flags that a service of that scheduler may have, by name."""
-    first, second = ("flag-1", "flag-2")
-    if scheduler in {"sh", "mh"}:
-        first, second = f"{scheduler}-fallback", f"{scheduler}-port"
-    return {
-        _ONE_PACKET: ServiceFlags.ONE_PACKET,
-        first: ServiceFlags.SCHEDULER_1,
-        second: ServiceFlags.SCHEDULER_2,
-        "flag-3": ServiceFlags.SCHEDULER_3,
-    }
-
-
-def flag_names(scheduler: str, flags: ServiceFlags) -> list[str]:
-    """The names of all set flags, such as ``["ops", "mh-port"]``. ipvsadm's listing omits ``flag-3`` of ``sh`` and ``mh``."""
-    return [name for name, flag in flags_of(scheduler).items() if flags & flag]
 
 
 def read_scheduler(row: Mapping[str, Any], place: Place) -> str:
@@ -87,8 +68,3 @@ def read_persistence(row: Mapping[str, Any], place: Place) -> Persistence | None
         raise Invalid((*inner, "netmask"), f"netmask {short(netmask)} is neither a mask nor a prefix length")
     timeout = typed.seconds(rest.get("timeout"))
     return Persistence(number(rest if timeout is None else {"timeout": timeout}, "timeout", inner, _TIMEOUTS, 360), netmask)
-
-
-def plain_persistence(persistence: Persistence | None) -> dict[str, Any] | None:
-    """The inverse of :func:`read_persistence`."""
-    return {"timeout": persistence.timeout_seconds, "netmask": persistence.netmask or None} if persistence else None

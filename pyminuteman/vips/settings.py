@@ -13,13 +13,12 @@ from dataclasses import dataclass, fields, replace
 from typing import Any, Final
 
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.ipvs.service import flag_names, plain_persistence
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import Invalid, Place, choice, get, seconds
 from pyminuteman.plain.ipvs_words import (
     FORWARD_WORDS,
     FORWARDS,
-    flag_names,
-    plain_persistence,
     read_flags,
     read_persistence,
     read_scheduler,

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import dataclasses
+import json
 import pickle
 from collections.abc import Callable
 from ipaddress import IPv4Address
@@ -108,7 +109,7 @@ def test_unusual_kernel_records_can_be_unpacked() -> None:
     packed = DESTINATION.pack(IPV4, bytes([10, 0, 0, 1]), b"\0\x50", 2**32 - 1, 1, 2, 7, 0, 0, 0)
     destination = Destination.from_packed(packed)
     assert (destination.forward, destination.tunnel, destination.weight) == (7, None, 2**32 - 1)
-    assert repr(destination) == "<Destination 10.0.0.1:80 weight 4294967295 7>"
+    assert repr(destination) == "<Destination 10.0.0.1:80 weight 4294967295 7 upper threshold 1 lower threshold 2>"
     packed = DESTINATION.pack(IPV4, bytes([10, 0, 0, 1]), b"\0\x50", 1, 0, 0, TUNNEL, 9, 5, 0x8003)
     tunnel = Destination.from_packed(packed).tunnel
     assert tunnel is not None
@@ -154,3 +155,21 @@ def test_a_subclass_may_check_more_after_construction() -> None:
 
     with pytest.raises(InvalidDestinationError, match="not this one"):
         Strict("10.1.2.3", 8080)
+
+
+def test_a_destination_shows_every_setting_as_plain_data_and_in_its_repr() -> None:
+    destination = Destination(
+        "fd00::5", 80, 2, ForwardingMethod.TUNNEL, 9, 3, Tunnel(TunnelType.GUE, 6080, TunnelFlags.CHECKSUM)
+    )
+    assert repr(destination) == (
+        "<Destination [fd00::5]:80 weight 2 tunnel type gue port 6080 checksum sum upper threshold 9 lower threshold 3>"
+    )
+    assert json.loads(json.dumps(destination.to_dict())) == {
+        "address": "fd00::5",
+        "port": 80,
+        "weight": 2,
+        "forward": "tunnel",
+        "upper_threshold": 9,
+        "lower_threshold": 3,
+        "tunnel": {"type": "gue", "port": 6080, "checksum": "sum"},
+    }

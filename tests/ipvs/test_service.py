@@ -3,6 +3,7 @@
 # ruff: noqa: S104 - 0.0.0.0 is a mask here
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 
 import pytest
@@ -170,3 +171,20 @@ def test_unusual_kernel_records_can_be_unpacked() -> None:
 
 def test_flags_given_as_a_number_are_read_back_as_flags() -> None:
     assert Service(KEY, "sh", int(ServiceFlags.SH_FALLBACK)).flags is ServiceFlags.SH_FALLBACK
+
+
+def test_a_service_shows_every_setting_as_plain_data_and_in_its_repr() -> None:
+    service = Service(ServiceKey.udp("11.0.0.1", 5060), "mh", ServiceFlags.MH_PORT, Persistence(600, "24"), "sip")
+    assert repr(service) == "<Service udp 11.0.0.1:5060 mh mh-port persistent 600 s netmask 255.255.255.0 engine sip>"
+    assert json.loads(json.dumps(service.to_dict())) == {
+        "protocol": "udp",
+        "address": "11.0.0.1",
+        "port": 5060,
+        "scheduler": "mh",
+        "flags": ["mh-port"],
+        "persistence": {"timeout": 600, "netmask": "255.255.255.0"},
+        "engine": "sip",
+    }
+    marked = Service.fwmark(7, persistence=Persistence())
+    assert repr(marked) == "<Service fwmark 7 wlc persistent 360 s>"
+    assert marked.to_dict().items() >= {"fwmark": 7, "family": "ipv4"}.items()

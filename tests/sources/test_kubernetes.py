@@ -19,7 +19,7 @@ import pytest
 import trio
 
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.plain.ipvs_words import flag_names
+from pyminuteman.ipvs.service import flag_names
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.kubernetes import watching

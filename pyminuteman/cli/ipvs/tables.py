@@ -24,7 +24,7 @@ from pyminuteman.ipvs import (
     ServiceKey,
     ServiceStatistics,
 )
-from pyminuteman.plain.ipvs_words import flag_names
+from pyminuteman.ipvs.service import flag_names
 
 _WORDS = {
     ForwardingMethod.MASQUERADE: "Masq",

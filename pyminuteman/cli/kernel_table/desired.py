@@ -16,13 +16,12 @@ from pyminuteman.ipvs import (
     Destination,
     ForwardingMethod,
     IPVSError,
-    Protocol,
     Service,
     ServiceKey,
     Tunnel,
-    TunnelFlags,
     TunnelType,
 )
+from pyminuteman.ipvs.destination import CHECKSUM_NAMES
 from pyminuteman.ipvs.validation import U32_MAX
 from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, short, tables
 from pyminuteman.plain.ipvs_words import (
@@ -30,8 +29,6 @@ from pyminuteman.plain.ipvs_words import (
     FORWARDS,
     PERSISTENCE_KEYS,
     PROTOCOLS,
-    flag_names,
-    plain_persistence,
     read_flags,
     read_persistence,
     read_scheduler,
@@ -56,11 +53,6 @@ KEYS: Final[Mapping[str, frozenset[str]]] = {
 }
 """The allowed keys of each kind of table."""
 
-_CHECKSUMS: Final = {
-    "none": TunnelFlags.NONE,
-    "sum": TunnelFlags.CHECKSUM,
-    "remote": TunnelFlags.REMOTE_CHECKSUM,
-}
 _FAMILIES: Final = {"ipv4": IPV4, "ipv6": IPV6}
 _PORTS: Final = (0, PORT_MAX)
 
@@ -76,41 +68,8 @@ class DesiredTable:
 
 def to_plain(services: Iterable[tuple[Service, Collection[Destination]]]) -> Iterator[dict[str, Any]]:
     """Convert to the elements of ``service``. Unset settings are None, not omitted."""
-    return (_plain_service(service, destinations) for service, destinations in services)
-
-
-def _plain_service(service: Service, destinations: Collection[Destination]) -> dict[str, Any]:
-    key, persistence = service.key, service.persistence
-    plain: dict[str, Any] = {}
-    if key.mark:
-        plain |= {"fwmark": key.mark, "family": "ipv6" if key.family == IPV6 else "ipv4"}
-    else:
-        name = key.protocol.name.lower() if isinstance(key.protocol, Protocol) else str(key.protocol)
-        plain |= {"protocol": name, "address": key.address, "port": key.port}
-    return plain | {
-        "scheduler": service.scheduler,
-        "flags": flag_names(service.scheduler, service.flags),
-        "persistence": plain_persistence(persistence),
-        "engine": service.persistence_engine or None,
-        "destination": [_plain_destination(destination) for destination in destinations],
-    }
-
-
-def _plain_destination(destination: Destination) -> dict[str, Any]:
-    tunnel, method = destination.tunnel, destination.forward
-    plain_tunnel = None
-    if tunnel:
-        checksum = next((name for name, flags in _CHECKSUMS.items() if flags == tunnel.flags), "none")
-        plain_tunnel = {"type": TunnelType(tunnel.type).name.lower(), "port": tunnel.port or None, "checksum": checksum}
-    return {
-        "address": destination.address,
-        "port": destination.port,
-        "weight": destination.weight,
-        "forward": method.name.lower() if isinstance(method, ForwardingMethod) else method,
-        "upper_threshold": destination.upper_threshold,
-        "lower_threshold": destination.lower_threshold,
-        "tunnel": plain_tunnel,
-    }
+    for service, destinations in services:
+        yield service.to_dict() | {"destination": [destination.to_dict() for destination in destinations]}
 
 
 def from_plain(data: object) -> DesiredTable:
@@ -183,7 +142,7 @@ def _destination(row: Mapping[str, Any], place: Place, port: int) -> Destination
             inner: Place = (*place, "tunnel")
             rest = as_table(row["tunnel"], inner, KEYS["tunnel"])
             kind = choice(rest, "type", inner, {kind.name.lower(): kind for kind in TunnelType}, "ipip")
-            flags = choice(rest, "checksum", inner, _CHECKSUMS, "none")
+            flags = choice(rest, "checksum", inner, CHECKSUM_NAMES, "none")
             tunnel = Tunnel(kind, number(rest, "port", inner, _PORTS, 0), flags)
         return Destination(
             ip_address(row, "address", place),
