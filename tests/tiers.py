@@ -37,7 +37,7 @@ FOR_COVERAGE = (
 """Costly files that coverage needs. `make test` leaves out those of their tests that `make coverage` runs."""
 
 COMPACT_KERNEL_SET = ("contracts/", "kernel/test_ipvsadm_parity.", "kernel/test_traffic.")
-"""The tests on a real kernel that `make test` runs. All others with the mark ``kernel`` are long."""
+"""The tests on a real kernel that `make test` runs, unless they are heavy. All others with the mark ``kernel`` are long."""
 LONG = {
     "real servers": ("api/test_prometheus", "etcd/test_client", "etcd/test_mirror", "health/test_mariadb", "kv/test_etcd."),
     "Docker": ("kernel/test_docker_cluster",),
@@ -80,7 +80,7 @@ def is_long(item: pytest.Item) -> bool:
     if item.get_closest_marker("long"):
         return True
     if item.get_closest_marker("kernel"):
-        return not name.startswith(COMPACT_KERNEL_SET)
+        return is_heavy(item) or not name.startswith(COMPACT_KERNEL_SET)
     if any(name.startswith(paths) for paths in LONG.values()):
         return True
     if REAL_SERVERS.intersection(getattr(item, "fixturenames", ())):

@@ -20,7 +20,7 @@ _NAMES: Final = slice(records.SERVICE_KEY_SIZE, records.SERVICE_KEY_SIZE + 32)
 
 
 class TableBackend(Protocol):
-    """One IPVS table. Used by one thread at a time.
+    """One IPVS table. Each ``IPVSTable`` makes one call at a time, but reads ``connection_lines`` in a thread of its own.
 
     :class:`pyminuteman.ipvs.netlink.NetlinkBackend` is the kernel's; :class:`pyminuteman.testing.fake_kernel.FakeKernel` is
     trusted because it passes the same contract suite (``tests/contracts``). A backend may add a ``pack``

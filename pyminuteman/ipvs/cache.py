@@ -23,7 +23,7 @@ from pyminuteman.ipvs.step import Step
 
 
 class TableCache:
-    """The kernel's table and the desired one, from call to call. The caller holds the table's lock."""
+    """The kernel's table and the desired one, from call to call. The caller has the table's turn."""
 
     def __init__(self, backend: TableBackend, scope: Scope, *, drains: bool = False) -> None:
         self._backend: Final = backend
@@ -40,14 +40,16 @@ class TableCache:
         """Pack the desired state, or a part of it. Raises as :meth:`Packer.pack`."""
         if isinstance(desired, Snapshot) or not is_whole:
             return self._packer.pack(desired)  # neither could save the next call any work
-        self._desired, changes = self._packer.repack(desired, self._desired)
-        if changes is None or self._pending is None:
-            self._pending = None
-        elif not self._pending:
+        packed, changes = self._packer.repack(desired, self._desired)
+        pending, self._pending = self._pending, None  # before the new state is stored, because Ctrl-C may come at any point
+        self._desired = packed
+        if changes is None or pending is None:
+            return packed.table
+        if not pending:
             self._pending = changes  # the tables were equal until now
-        elif changes:
-            self._pending = None  # the earlier changes were never applied
-        return self._desired.table
+        elif not changes:
+            self._pending = pending  # the earlier changes were never applied, and are still the only ones
+        return packed.table
 
     # Reading
 

@@ -38,7 +38,7 @@ class IPVSUnavailableError(IPVSError):
 
 
 class TableBusy(IPVSError):
-    """Two threads used one table at once. The second call did nothing; give each thread its own table."""
+    """A call came from inside another, such as a callback's, or waited a minute for its turn. It did nothing."""
 
 
 class SnapshotUnstable(IPVSError):

@@ -33,6 +33,11 @@ class _Draining(_Held):
     """The record of a destination that was read during its drain."""
 
 
+def was_draining(row: Destination) -> bool:
+    """Whether this very object was read during its drain."""
+    return type(row.packed) is _Draining
+
+
 def _noted(service: Service, row: Destination, draining: Container[tuple[bytes, bytes]]) -> Destination:
     if row.weight:
         return row

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from dataclasses import replace
 from errno import ECANCELED, EEXIST, EINVAL, ENODATA, ENOENT, EPERM, ESRCH
 
@@ -34,7 +33,6 @@ from pyminuteman.ipvs import (
     SnapshotUnstable,
     SyncDaemon,
     SyncRole,
-    TableBusy,
     Timeouts,
     Tunnel,
     TunnelFlags,
@@ -483,26 +481,6 @@ def test_closing_a_table_closes_its_backend(fake: FakeKernel) -> None:
     assert fake.closed
     with pytest.raises(ValueError, match="closed"):
         table.snapshot()
-
-
-def test_a_second_thread_gets_table_busy(table: IPVSTable, fake: FakeKernel) -> None:
-    told: list[BaseException] = []
-
-    def other() -> None:
-        try:
-            table.snapshot()
-        except TableBusy as error:
-            told.append(error)
-
-    def meanwhile() -> None:
-        thread = threading.Thread(target=other)
-        thread.start()
-        thread.join()
-
-    fake.before_execute.append(meanwhile)
-    table.converge({WEB: [A]})
-    assert "another thread is using this IPVSTable" in str(told[0])
-    assert table.snapshot()
 
 
 def test_an_unstable_table_is_an_error_and_the_table_usable_after_it(table: IPVSTable, fake: FakeKernel) -> None:

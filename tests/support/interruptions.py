@@ -33,7 +33,8 @@ def interrupted_at(point: int, call: Callable[[], object], handler: Callable[[],
     """Run ``call``, and run ``handler`` at its nth point, as a signal would. Return whether the call had that many points.
 
     CPython looks for signals when a function begins, when a C function returns, and when a loop jumps back (the uses of
-    ``CHECK_EVAL_BREAKER`` in ``Python/ceval.c``). Points count from 1, and only in this thread.
+    ``CHECK_EVAL_BREAKER`` in ``Python/ceval.c``). Points count from 1, and only in this thread. In Python 3.14,
+    one lies between a lock's ``__enter__`` and its ``with`` block.
     """
     left = point
 
