@@ -180,6 +180,7 @@ class HttpResponse:
         self._pieces = response.aiter_raw()
         self._url = url
         self._secrets = secrets
+        self._is_reading = False
 
     @property
     def status(self) -> int:
@@ -203,10 +204,13 @@ class HttpResponse:
         return self
 
     async def __anext__(self) -> bytes:
+        self._is_reading = True
         try:
             return await anext(self._pieces)
         except httpx2.HTTPError as error:
             raise HttpError(f"{self._url}: {_reason(error, self._secrets)}") from None
+        finally:
+            self._is_reading = False
 
     async def aclose(self) -> None:
         """Close the response; :meth:`HttpClient.stream` does this on exit.
@@ -214,10 +218,11 @@ class HttpResponse:
         One generator in httpx2 2.16's chain does not close the next, and trio warns when that is garbage-collected. Iterating
         in a cancelled scope finishes them all without blocking.
         """
-        with anyio.CancelScope(shield=True) as scope, suppress(httpx2.HTTPError, httpx2.StreamError):
-            scope.cancel()
-            async for _ in self._pieces:
-                pass
+        if not self._is_reading:  # otherwise the task that reads gets an error, which finishes them too
+            with anyio.CancelScope(shield=True) as scope, suppress(httpx2.HTTPError, httpx2.StreamError):
+                scope.cancel()
+                async for _ in self._pieces:
+                    pass
         await self._response.aclose()
 
     async def read(self, max_bytes: int = BODY_MAX_BYTES) -> bytes:

@@ -7,24 +7,28 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from errno import EAGAIN, EINVAL, ENOTCONN
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, NoReturn, Self, TypeVar
 
+from pyminuteman._util.home_process import HomeProcess
 from pyminuteman.api import verbs
 from pyminuteman.api.client import DEFAULT_SOCKET
 from pyminuteman.api.client_errors import (
     DaemonError,
     DaemonUnreachable,
+    client_closed,
     is_busy,
     no_connection,
     no_turn,
     pause_seconds,
     refusal,
     request_failed,
+    stream_copied,
+    stream_ended,
     version_mismatch,
 )
 from pyminuteman.api.own_source import OwnSource
@@ -53,11 +57,28 @@ T = TypeVar("T")
 AnswerT = TypeVar("AnswerT", bound=schema.Answer)
 
 
+class _Calls:
+    """What the calls of one client share in one process. A deep copy or a pickle starts afresh."""
+
+    def __init__(self, path: Path, timeout_seconds: float) -> None:
+        self._arguments = path, timeout_seconds
+        self.home = HomeProcess()
+        self.http = HttpClient("http://minuteman", HttpOptions(unix_socket=path, timeout_seconds=timeout_seconds))
+        self.turns = anyio.Semaphore(_CALLS_AT_ONCE)
+        self.pushing = anyio.Lock()
+        self.random = Random()  # noqa: S311 - for jitter
+        self.is_closed = False
+
+    def __reduce__(self) -> tuple[type[Self], tuple[Path, float]]:
+        return type(self), self._arguments
+
+
 class AsyncDaemonClient:
     """A client of one daemon. An async context manager; requests may run concurrently.
 
     Up to 16 calls are sent at once, and the others wait their turn. Open event streams do not count. While the daemon is busy
-    with other clients, a call is repeated until its time is up.
+    with other clients, a call is repeated until its time is up. Use it in one event loop at a time. A forked child, a deep
+    copy and a pickle each make their own connections, and open event streams stay with the parent.
 
     Any call may raise:
 
@@ -74,17 +95,21 @@ class AsyncDaemonClient:
 
     def __init__(self, path: Path | str = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0, source: str = "") -> None:
         self._path, self._timeout_seconds, self._source = Path(path), timeout_seconds, OwnSource(source)
-        self._http = HttpClient("http://minuteman", HttpOptions(unix_socket=self._path, timeout_seconds=timeout_seconds))
-        self._turns = anyio.Semaphore(_CALLS_AT_ONCE)
-        self._pushing = anyio.Lock()
-        self._random = Random()  # noqa: S311 - for jitter
+        self._last_calls = _Calls(self._path, timeout_seconds)
+
+    @property
+    def _calls(self) -> _Calls:
+        if not self._last_calls.home.is_current:  # the parent's calls hold turns, which they never give back here
+            self._last_calls = _Calls(self._path, self._timeout_seconds)
+        return self._last_calls
 
     async def __aenter__(self) -> Self:
-        await self._http.__aenter__()
+        await self._calls.http.__aenter__()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        await self._http.__aexit__(*error)
+        self._calls.is_closed = True
+        await self._calls.http.__aexit__(*error)
 
     async def status(self) -> schema.Status:
         """The node's state, problems, sources, kernel tables and held-back changes."""
@@ -117,7 +142,7 @@ class AsyncDaemonClient:
         push source is missing or is not clear, and ``DaemonRefused`` for a check that names a program or a file.
         """
         check_timeout(timeout_seconds)
-        async with self._pushing:  # so that concurrent calls take effect in their order
+        async with self._calls.pushing:  # so that concurrent calls take effect in their order
             removed = await self._run(verbs.push(vips, self._source))
         self._source.warn_of_foreign(removed)
         return await self._run(verbs.wait_balanced(self._source.name, timeout_seconds, anyio.current_time))
@@ -132,12 +157,19 @@ class AsyncDaemonClient:
         await self._run(verbs.wait_ready(backend, vip, timeout_seconds, anyio.current_time))
 
     async def wait_drained(
-        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, timeout_seconds: float = _WAIT_SECONDS
+        self,
+        *,
+        node: str = "",
+        backend: str | Backend = "",
+        vip: str | VIP | None = None,
+        timeout_seconds: float = _WAIT_SECONDS,
     ) -> None:
         """Wait until a drain has finished, as :meth:`pyminuteman.node.Node.wait_drained` does, or raise ``NotDrained``."""
         await self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, anyio.current_time))
 
-    async def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
+    async def drain(
+        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""
+    ) -> None:
         """Take a node, or a backend, out of service on all nodes; connections that it has continue.
 
         Args:
@@ -148,11 +180,15 @@ class AsyncDaemonClient:
         """
         await self._run(verbs.mark("/v1/drain", verbs.target(node, backend, vip), reason))
 
-    async def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
+    async def undrain(
+        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""
+    ) -> None:
         """Undo a drain. Name the target as in :meth:`drain`."""
         await self._run(verbs.mark("/v1/undrain", verbs.target(node, backend, vip), reason))
 
-    async def set_weight(self, backend: str | Backend, weight: int | None, *, vip: str | VIP | None = None, reason: str = "") -> None:
+    async def set_weight(
+        self, backend: str | Backend, weight: int | None, *, vip: str | VIP | None = None, reason: str = ""
+    ) -> None:
         """Override a backend's weight (0 to 65535) on all nodes; None restores the source's weight."""
         await self._post("/v1/weight", schema.Done, verbs.target("", backend, vip), weight=weight, reason=reason)
 
@@ -176,18 +212,21 @@ class AsyncDaemonClient:
             since: Start after this event id; None starts now.
             life: The daemon run that ``since`` belongs to. After a restart, all retained events are sent.
         """
-        query = {} if since is None else {"since": str(since), **({"life": life} if life else {})}
-        async with AsyncExitStack() as stack:
+        events = Events(self._open_stream, self._path)
+        try:
+            await events._begin(since, life)  # noqa: SLF001 - of this module
+            yield events
+        finally:
+            await events._close()  # noqa: SLF001
 
-            async def begin() -> Events:
-                stream = self._http.stream(
-                    "GET", "/v1/events", query=query, headers=_NO_KEEP_ALIVE, timeout_seconds=_EVENT_SILENCE_SECONDS
-                )
-                events = Events(await stack.enter_async_context(stream), self._path)
-                await events._begin()  # noqa: SLF001 - of this module
-                return events
+    async def _open_stream(self, events: Events, query: dict[str, str]) -> None:
+        async def begin() -> None:
+            stream = self._calls.http.stream(
+                "GET", "/v1/events", query=query, headers=_NO_KEEP_ALIVE, timeout_seconds=_EVENT_SILENCE_SECONDS
+            )
+            await events._follow(stream)  # noqa: SLF001 - of this module
 
-            yield await self._in_turn(begin, is_change=False)
+        await self._in_turn(begin, is_change=False)
 
     async def _run(self, steps: verbs.Steps[T]) -> T:
         try:
@@ -215,7 +254,7 @@ class AsyncDaemonClient:
 
     async def _request(self, method: str, route: str, answer: type[AnswerT], **request: Any) -> AnswerT:
         async def exchange() -> bytes:
-            async with self._http.stream(method, route, headers=_NO_KEEP_ALIVE, **request) as response:
+            async with self._calls.http.stream(method, route, headers=_NO_KEEP_ALIVE, **request) as response:
                 return await response.read()
 
         result = _decode(await self._in_turn(exchange, is_change=method != "GET"), answer, self._path)
@@ -228,8 +267,10 @@ class AsyncDaemonClient:
         seconds = self._timeout_seconds
         failure = no_turn(seconds)  # always the error to raise if the time is up now
         with anyio.move_on_after(seconds):
-            async with self._turns:
+            async with self._calls.turns:
                 for refusals in count(1):
+                    if self._calls.is_closed:
+                        raise client_closed()
                     failure = request_failed(f"no answer within {seconds:g} s", self._path, is_change=is_change)
                     try:
                         return await attempt()
@@ -237,37 +278,79 @@ class AsyncDaemonClient:
                         failure = _daemon_error(error, self._path, is_change=is_change)
                     if not is_busy(failure):
                         break
-                    await anyio.sleep(pause_seconds(refusals, self._random))
+                    await anyio.sleep(pause_seconds(refusals, self._calls.random))
         raise failure
 
 
 class Events:
     """An async iterator of events, which ends when the daemon does.
 
+    A read may be cancelled, as by a timeout. The next one then connects again, and goes on after the last event.
+
     Attributes:
         life: Identifies the daemon run; event ids restart with each run.
         last: The id of the last event. To resume: ``client.events(events.last, life=events.life)``.
     """
 
-    def __init__(self, response: HttpResponse, path: Path) -> None:
-        self._response, self._path = response, path
+    _response: HttpResponse
+
+    def __init__(self, open_stream: Callable[[Events, dict[str, str]], Awaitable[None]], path: Path) -> None:
+        self._open_stream, self._path = open_stream, path
+        self._home = HomeProcess()
+        self._stack = AsyncExitStack()
+        self._reading = anyio.Lock(fast_acquire=True)
         self._decoder = EventDecoder()
         self._waiting: list[ServerEvent] = []
+        self._was_cancelled = self._is_over = self._is_closed = False
         self.life, self.last = "", 0
 
-    async def _begin(self) -> None:
+    def __reduce__(self) -> NoReturn:
+        raise stream_copied()
+
+    async def _begin(self, since: int | None, life: str) -> None:
+        await self._open_stream(self, {} if since is None else {"since": str(since), **({"life": life} if life else {})})
+
+    async def _follow(self, stream: AbstractAsyncContextManager[HttpResponse]) -> None:
+        await self._stack.aclose()
+        self._response = await self._stack.enter_async_context(stream)
+        self._decoder, self._waiting = EventDecoder(), []
         hello = _decode((await self._next()).data, _Hello, self._path)
         self.life, self.last = hello.life, hello.id
+
+    async def _close(self) -> None:
+        self._is_closed = True
+        if self._home.is_current:
+            await self._stack.aclose()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> schema.Event:
-        try:
-            message = await self._next()
-        except HttpError as error:
-            raise _daemon_error(error, self._path, is_change=False) from None
+        if not self._home.is_current:
+            raise DaemonUnreachable("this event stream was opened before a fork, and stays with the parent process")
+        async with self._reading:
+            try:
+                return await self._next_event()
+            except HttpError as error:
+                raise _daemon_error(error, self._path, is_change=False) from None
+            except anyio.get_cancelled_exc_class():
+                self._was_cancelled = True  # httpx2 has closed the connection
+                raise
+            finally:
+                if self._is_closed:  # the block ended while this task was connecting again
+                    await self._stack.aclose()
+
+    async def _next_event(self) -> schema.Event:
+        if self._is_over:
+            raise StopAsyncIteration
+        if self._is_closed:
+            raise DaemonUnreachable("the block of this event stream has ended; open a new one")
+        if self._was_cancelled:
+            await self._begin(self.last, self.life)
+            self._was_cancelled = False
+        message = await self._next()
         if message.event == "bye":
+            self._is_over = True
             raise StopAsyncIteration
         event = _decode(message.data, schema.Event, self._path)
         self.last = event.id
@@ -278,7 +361,7 @@ class Events:
             try:
                 self._waiting = self._decoder.feed(await anext(self._response))
             except StopAsyncIteration:
-                raise DaemonUnreachable("the daemon closed the event stream unexpectedly; see its log") from None
+                raise stream_ended() from None
         return self._waiting.pop(0)
 
 

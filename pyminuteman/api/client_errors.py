@@ -57,6 +57,10 @@ class _QueueFull(DaemonUnreachable):
     """The socket's queue of new connections is full. Nothing was sent."""
 
 
+class _Closed(DaemonError, RuntimeError):
+    """The block of an async client has ended. Nothing was sent."""
+
+
 def is_busy(error: DaemonError) -> bool:
     """Whether the daemon had no room for the request and did not begin it, so that even a change can be sent again."""
     return isinstance(error, _QueueFull) or (isinstance(error, DaemonRefused) and error.code == "busy")
@@ -113,6 +117,21 @@ def request_failed(why: str, path: Path, *, is_change: bool) -> DaemonError:
     """The error for a missing or incomplete response."""
     hint = "the change may have been made; check before retrying" if is_change else "retry, and check its log"
     return DaemonUnreachable(f"request to the daemon at {path} failed ({why}): {hint}")
+
+
+def client_closed() -> DaemonError:
+    """The error for a call after the end of an async client's block."""
+    return _Closed("the client is closed: nothing was sent; make calls inside its block, or make a new client")
+
+
+def stream_ended() -> DaemonUnreachable:
+    """The error for an event stream that ends without the daemon's goodbye."""
+    return DaemonUnreachable("the daemon closed the event stream unexpectedly; see its log")
+
+
+def stream_copied() -> TypeError:
+    """The error for copying or pickling an event stream."""
+    return TypeError("an event stream cannot be copied or pickled, because it is one connection; call events() again")
 
 
 def version_mismatch(path: Path, what: str) -> DaemonUnreachable:

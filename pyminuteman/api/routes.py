@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager
 from functools import cached_property, partial
 from typing import Any, Final
 
@@ -75,6 +76,7 @@ class Routes:
 
         self._metrics = CachedBody(observe, write, fresh_seconds=_METRICS_SECONDS)
         self._writes = 0
+        self._marking, self._pushing = trio.Lock(), trio.Lock()
 
     @cached_property
     def _document(self) -> Body:
@@ -137,19 +139,22 @@ class Routes:
     # Writing
 
     async def _drain(self, request: Request) -> Response:
-        change = await read_mark(request, await self._node.observe())
-        await self._apply(self._node.commands.drain(change.target, by=await _caller(request), reason=change.reason))
+        async with _in_order(request, self._marking):
+            change, who = await read_mark(request, await self._node.observe()), await _caller(request)
+        await self._apply(self._node.commands.drain(change.target, by=who, reason=change.reason))
         await self._catch_up()
         return _done(schema.Done())
 
     async def _undrain(self, request: Request) -> Response:
-        change = await read_mark(request, await self._node.observe())
-        await self._apply(self._node.commands.undrain(change.target, by=await _caller(request), reason=change.reason))
+        async with _in_order(request, self._marking):
+            change, who = await read_mark(request, await self._node.observe()), await _caller(request)
+        await self._apply(self._node.commands.undrain(change.target, by=who, reason=change.reason))
         await self._catch_up()
         return _done(schema.Done())
 
     async def _weight(self, request: Request) -> Response:
-        change, who = await read_weight(request, await self._node.observe()), await _caller(request)
+        async with _in_order(request, self._marking):
+            change, who = await read_weight(request, await self._node.observe()), await _caller(request)
         if change.weight is None:
             await self._apply(self._node.commands.clear_weight(change.target, by=who, reason=change.reason))
         else:
@@ -183,7 +188,8 @@ class Routes:
             names = ", ".join(self._node.pushed_sources()) or "none"
             hint = f"push sources: {names}; define one with place = 'push:' in the configuration"
             raise ApiError(404, "no_such_source", f"there is no push source {name[:100]!r}", hint)
-        state = await trio.to_thread.run_sync(_read_push, await request.body(), abandon_on_cancel=True)
+        async with _in_order(request, self._pushing):
+            state = await trio.to_thread.run_sync(_read_push, await request.body(), abandon_on_cancel=True)
         _check_size(state, self._node.backends_max(name))
         before = self._node.last_push(name) or SourceState()
         removed = {vip.key for vip in before.vips} - {vip.key for vip in state.vips}
@@ -246,6 +252,17 @@ def _cached_route(rendered: CachedBody[Observation]) -> Callable[[Request], Awai
 
 def _done(answer: schema.Done) -> Response:
     return Response(dump(answer), media_type=JSON)
+
+
+@asynccontextmanager
+async def _in_order(request: Request, turn: trio.Lock) -> AsyncIterator[None]:
+    """Prepare changes in the order in which they have arrived.
+
+    A client that is interrupted does not wait for its answer. Its next change, which often undoes the first, must not overtake.
+    """
+    await request.body()  # so that a slow sender holds nobody up
+    async with turn:
+        yield
 
 
 async def _caller(request: Request) -> str:

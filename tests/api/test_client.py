@@ -135,7 +135,7 @@ def test_permission_denied_differs_from_unreachable(tmp_path: Path, monkeypatch:
     def connect(*_: object) -> None:
         raise PermissionError(13, "Permission denied")
 
-    monkeypatch.setattr("pyminuteman.api.client._UnixConnection.connect", connect)
+    monkeypatch.setattr("socket.socket.connect", connect)
     with DaemonClient(tmp_path / "s") as client, pytest.raises(DaemonForbidden, match="as root, or as a member") as caught:
         client.get("/v1/status")
     assert code_for(caught.value) == NOT_PERMITTED

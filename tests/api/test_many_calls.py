@@ -111,12 +111,10 @@ def test_the_wait_for_a_full_daemon_ends(small: Running) -> None:
 
 
 def test_the_wait_for_another_thread_ends(tmp_path: Path) -> None:
-    with (
-        DaemonClient(tmp_path / "s", timeout_seconds=0.01) as client,
-        client._turn,
-        pytest.raises(DaemonRefused, match="nothing was sent"),
-    ):
-        client.post("/v1/reload")
+    with DaemonClient(tmp_path / "s", timeout_seconds=0.01) as client, client._channels._turn, ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(client.post, "/v1/reload")
+        with pytest.raises(DaemonRefused, match="nothing was sent"):
+            waiting.result(LONG)
 
 
 # On asyncio anyio itself waits for room, and leaves its socket to the garbage collector when that wait is cancelled.

@@ -350,7 +350,7 @@ def test_verbs_without_a_daemon(cli: Console, tmp_path: Path, words: list[str], 
     def connect(*_: object) -> None:
         raise DaemonForbidden("not for this user")
 
-    monkeypatch.setattr("pyminuteman.api.client._Channel._exchange", connect)
+    monkeypatch.setattr("pyminuteman.api.channels.Channel._exchange", connect)
     cli(*words, group="", expect=77)
 
 
