@@ -187,8 +187,8 @@ class Connections(Generic[T]):
         offset = self._offset()
         for entry, progress in self._progress(key):
             if progress.repeated > entry.repeated:
-                entry.repeated = progress.repeated
-                yield entry.key, entry.repeated + offset, progress.took
+                yield entry.key, progress.repeated + offset, progress.took
+                entry.repeated = progress.repeated  # last, because the caller may be interrupted
 
     def waiting(self) -> list[tuple[T, float]]:
         """The checks that are due and have not started, with the time since when."""
@@ -207,10 +207,12 @@ class Connections(Generic[T]):
         self._counts = self.counts()._replace(running=0, waiting=0)
         self._is_closed = True
         self._entries.clear()
-        if self._checks is not None:
+        checks, self._checks = self._checks, None  # first, because a signal handler may read at any moment
+        if checks is None:
+            return
+        if self._descriptor >= 0:  # an interrupt may have ended _open early
             trio.lowlevel.notify_closing(self._descriptor)
-            ffi.release(self._checks)
-            self._checks = None
+        ffi.release(checks)
 
     def _open(self) -> None:
         out = ffi.new("struct pmm_checks **")

@@ -3,6 +3,8 @@
 1. Each backend has one check at a time, with a deadline. A thread in C makes the checks that only connect, and reports only
    the results that may change something. One task starts all other checks, as far as :mod:`pyminuteman.health.turns` allows.
 2. A check is *void* if this process was stalled, or a fault of this host explains its failure. It is counted and repeated.
+3. Any thread may read. One lock covers the states and the memory in C, so the loop never changes or frees them under a reader.
+4. Ctrl-C waits for the end of :meth:`Monitor.watch`. If another signal's handler raises in the middle of it, the monitor stops.
 """
 
 from __future__ import annotations
@@ -12,14 +14,17 @@ from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from operator import itemgetter
 from random import Random
+from threading import RLock
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
 import trio
 
 from pyminuteman._util.differences import differences
 from pyminuteman._util.event_loop import check_trio
+from pyminuteman._util.home_loop import HomeLoop
 from pyminuteman._util.nurseries import open_background
 from pyminuteman._util.pieces import Pieces, at_once
+from pyminuteman.errors import MinutemanError
 from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.changes import Changes
 from pyminuteman.health.checks import Check
@@ -39,6 +44,7 @@ K = TypeVar("K", bound=Hashable)
 _CONCURRENCY_MAX: Final = 10_000
 _NEWS_MAX: Final = 128
 """Results of the thread to handle in one turn of the loop. That takes a few milliseconds; rescues share the loop."""
+_STOPPED: Final = "this monitor has stopped, because an exception interrupted watch() halfway. Open a new one"
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
 
 
@@ -50,6 +56,8 @@ class Monitor(Generic[K]):
         """Gives what is run in place of a check. It is internal: a node whose kernel is a double sets it."""
         self.substitutes: Callable[[], bool] = lambda: False
         """Internal too: whether ``substitute`` must be asked before each run, so that the thread cannot make the checks."""
+        self._home = HomeLoop("monitor", MinutemanError)
+        self._has_stopped = False
         self._nursery = nursery
         self._rng = dice
         self._timetable: Timetable[TargetState[K]] = Timetable()
@@ -71,34 +79,39 @@ class Monitor(Generic[K]):
         self._unconfirmed = 0
         self._readers: set[Changes[K]] = set()
         self._counts = dict.fromkeys(_COUNTERS, 0)
+        self._checking, self._hearing = trio.CancelScope(), trio.CancelScope()
         nursery.start_soon(self._keep_checking)
         nursery.start_soon(self._hear_news)
 
+    def __reduce__(self) -> NoReturn:
+        raise self._home.copy_refused()
+
+    @trio.lowlevel.enable_ki_protection
     def watch(self, targets: Mapping[K, Target]) -> None:
         """Replace the set of targets.
 
         A target whose check or policy changes keeps its verdict until the new check decides otherwise.
+
+        Raises:
+            NoTrioLoop: The caller is not in the loop that opened the monitor. Nothing was changed.
         """
         at_once(self.watching(targets))
 
     def watching(self, targets: Mapping[K, Target]) -> Pieces[None]:
         """Internal. :meth:`watch` in pieces, because 100,000 new targets take seconds. Calls must not overlap."""
-        previous, self._targets = self._targets, dict(targets)
-        changed, gone = differences(previous, self._targets)
-        if not changed and not gone:
-            return
+        self._home.check()
+        wanted = dict(targets)
+        changed, gone = differences(self._targets, wanted)
         for key in gone:
-            self._remove(key)
-            for reader in self._readers:
-                reader.forget(key)
+            self._change(self._drop, key)
             yield
         now = trio.current_time()
         for key, target in changed.items():
-            before = self._remove(key) if key in previous else None
-            self._add(TargetState(key, target, self._rng, now, before))
+            self._change(self._replace, TargetState(key, target, self._rng, now, self._known.get(key)))
             yield
-        self._share_descriptors()
-        self._hand_over()
+        self._targets = wanted
+        self._change(self._share_descriptors)  # also without changes, because the last call may have ended before this
+        self._change(self._hand_over)
 
     async def repeat(self, keys: Iterable[K]) -> None:
         """Internal. Make those of these checks now that are settled failures, and wait for their results."""
@@ -107,12 +120,12 @@ class Monitor(Generic[K]):
             before = self._watched.get(key)
             if before is None or before.health.healthy or not before.hysteresis.is_settled:
                 continue
-            watched = TargetState(key, before.target, self._rng, now, self._remove(key))
+            watched = TargetState(key, before.target, self._rng, now, self._known[key])
             watched.hysteresis = before.hysteresis  # a new one might rise faster
             watched.hysteresis.due = now
-            self._add(watched)
+            self._change(self._replace, watched)
             repeated.append(watched)
-        self._hand_over()
+        self._change(self._hand_over)
         for watched in repeated:
             with trio.move_on_at(now + watched.target.policy.timeout_seconds):
                 while watched.hysteresis.due == now:  # noqa: ASYNC110 - a result that changes nothing is not announced
@@ -120,43 +133,53 @@ class Monitor(Generic[K]):
 
     def health(self, key: K) -> Health | None:
         """A backend's health; None if it is not checked."""
-        if key in self._watched:
-            self._note_repeats(self._watched[key])
-        return self._known.get(key)
+        with self._lock():
+            if key in self._watched:
+                self._note_repeats(self._watched[key])
+            return self._known.get(key)
 
     def known(self) -> dict[K, Health]:
         """The current health of all checked backends."""
-        self._note_repeats()
-        return self._known.copy()
+        with self._lock():
+            self._note_repeats()
+            return self._known.copy()
 
     def as_last_heard(self, *, with_times_of_failures: bool = False) -> dict[K, Health]:
         """Internal. Like :meth:`known`, but the result of a check that goes on passing stays the same object, with old times.
 
         The times of a repeated failure may be old too, unless they are asked for, which is far slower.
         """
-        if with_times_of_failures:
-            self._note_repeats()
-        return self._heard.copy()
+        with self._lock():
+            if with_times_of_failures:
+                self._note_repeats()
+            return self._heard.copy()
 
     def start_substituting(self) -> None:
         """Internal. Take the checks back from the thread, because ``substitutes`` has become true."""
-        for watched in list(self._connections):
-            self._connections.cancel(watched)
-            watched.due = self._clock.current_time()
-            self._schedule(watched)
-        self._hand_over()
+        with self._lock():
+            for watched in list(self._connections):
+                self._connections.cancel(watched)
+                watched.due = self._clock.current_time()
+                self._schedule(watched)
+            self._hand_over()
 
     def effective_weight(self, key: K, weight: int) -> int:
         """The weight as configured, and 0 when the backend is unhealthy. One that is not checked keeps its weight."""
-        watched = self._watched.get(key)
-        return 0 if watched is not None and not watched.health.healthy else weight
+        with self._lock():
+            watched = self._watched.get(key)
+            return 0 if watched is not None and not watched.health.healthy else weight
 
     def changes(self) -> Changes[K]:
         """Subscribe to backends becoming healthy or unhealthy, or being confirmed for the first time."""
-        return Changes(self._readers)
+        with self._lock():
+            return Changes(self._readers)
 
     def metrics(self) -> dict[str, float]:
         """Gauges, and counters since the start (``_total``)."""
+        with self._lock():
+            return self._metrics()
+
+    def _metrics(self) -> dict[str, float]:
         in_c = self._connections.counts()
         counts = dict(self._counts)
         counts["checks"] += in_c.passed + in_c.silent + in_c.failed_otherwise
@@ -176,6 +199,41 @@ class Monitor(Generic[K]):
             **{f"{name}_total": count for name, count in counts.items()},
         }
 
+    def _lock(self) -> RLock:
+        lock = self._home.lock()
+        if self._has_stopped:
+            raise MinutemanError(_STOPPED)
+        return lock
+
+    def _change(self, step: Callable[..., None], *arguments: object) -> None:
+        """Take a step that changes several tables, or stop for good if it ends halfway."""
+        with self._lock():
+            try:
+                step(*arguments)
+            except BaseException:
+                self._stop()
+                raise
+
+    def _stop(self) -> None:
+        self._has_stopped = True
+        self._checking.cancel()
+        self._hearing.cancel()
+        self._runner.close()
+        for reader in self._readers.copy():
+            reader.close()
+
+    def _drop(self, key: K) -> None:
+        self._remove(key)
+        del self._targets[key]
+        for reader in self._readers.copy():
+            reader.forget(key)
+
+    def _replace(self, watched: TargetState[K]) -> None:
+        if watched.key in self._watched:
+            self._remove(watched.key)
+        self._add(watched)
+        self._targets[watched.key] = watched.target
+
     def _add(self, watched: TargetState[K]) -> None:
         self._watched[watched.key] = watched
         self._known[watched.key] = self._heard[watched.key] = watched.health
@@ -184,7 +242,7 @@ class Monitor(Generic[K]):
         watched.due = watched.hysteresis.due
         self._schedule(watched)
 
-    def _remove(self, key: K) -> Health:
+    def _remove(self, key: K) -> None:
         watched = self._watched.pop(key)
         self._timetable.discard(watched, watched.due)
         self._turns.withdraw(watched, watched.owner)
@@ -194,8 +252,7 @@ class Monitor(Generic[K]):
         self._wanted_by_tasks -= watched.descriptors_in_python
         self._lateness.forget(watched)
         self._tally(watched.health, -1)
-        del self._heard[key]
-        return self._known.pop(key)
+        del self._heard[key], self._known[key]
 
     def _tally(self, health: Health, step: int) -> None:
         self._healthy += step * health.healthy
@@ -249,35 +306,47 @@ class Monitor(Generic[K]):
             if old.reason:
                 self._heard[watched.key] = watched.health
 
-    async def _hear_news(self) -> NoReturn:
+    async def _hear_news(self) -> None:
         try:
-            while True:
-                await self._connections.wait()
-                for watched, news in self._connections.take(_NEWS_MAX):
-                    watched.started_at = news.ended_at - news.last.took_seconds
-                    watched.due = watched.started_at - news.delay_seconds
-                    self._record(watched, news.last, news.ended_at)
-                    self._heard[watched.key] = watched.health  # the news may be a longer round trip, which probes allow for
-                    self._schedule(watched, news)
-                self._hand_over()
+            with self._hearing:
+                while True:
+                    await self._connections.wait()
+                    await trio.lowlevel.checkpoint_if_cancelled()  # the monitor may have stopped since this task was woken
+                    with self._home.lock():
+                        self._take_news()
         finally:
-            self._connections.close()
+            if not self._home.is_inherited:  # in a child, C has closed the descriptors already
+                with self._home.lock():
+                    self._connections.close()
+
+    def _take_news(self) -> None:
+        for watched, news in self._connections.take(_NEWS_MAX):
+            watched.started_at = news.ended_at - news.last.took_seconds
+            watched.due = watched.started_at - news.delay_seconds
+            self._record(watched, news.last, news.ended_at)
+            self._heard[watched.key] = watched.health  # the news may be a longer round trip, which probes allow for
+            self._schedule(watched, news)
+        self._hand_over()
 
     def _hand_over(self) -> None:
         """Let the thread and the task follow what has been scheduled."""
         self._connections.flush()
         self._runner.wake(self._due())
 
-    async def _keep_checking(self) -> NoReturn:
+    async def _keep_checking(self) -> None:
         try:
-            while True:
-                await self._runner.wait(self._due())
-                self._start_waiting()
-                self._start_due()
+            with self._checking:
+                while not self._has_stopped:
+                    await self._runner.wait(self._due())
+                    await trio.lowlevel.checkpoint_if_cancelled()
+                    with self._home.lock():
+                        self._start_waiting()
+                        self._start_due()
         finally:
             self._runner.close()
-            for watched in list(self._turns.running):
-                self._turns.release(watched)
+            if not self._has_stopped:
+                for watched in list(self._turns.running):
+                    self._turns.release(watched)
 
     def _start_waiting(self) -> None:
         for _ in range(BATCH):
@@ -301,10 +370,11 @@ class Monitor(Generic[K]):
         self._runner.start(self._nursery, watched, check, target.policy.timeout_seconds)
 
     def _end(self, watched: TargetState[K], last: Attempt) -> None:
-        self._turns.release(watched)
-        self._record(watched, last, self._clock.current_time())
-        self._schedule(watched)
-        self._hand_over()
+        with self._home.lock():
+            self._turns.release(watched)
+            self._record(watched, last, self._clock.current_time())
+            self._schedule(watched)
+            self._hand_over()
 
     def _record(self, watched: TargetState[K], last: Attempt, now: float) -> None:
         state, passed = watched.hysteresis, last.result is Result.PASSED
@@ -335,7 +405,7 @@ class Monitor(Generic[K]):
         if is_news:
             self._tally(before, -1)
             self._tally(watched.health, 1)
-            for reader in self._readers:
+            for reader in self._readers.copy():  # any thread may close one
                 counts["coalesced"] += not reader.put(watched.key, watched.health)
 
 

@@ -29,6 +29,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.home_loop import HomeLoop
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import NodeId
 from pyminuteman.errors import ConfigurationError
@@ -57,6 +58,7 @@ class EtcdStore:
     def __init__(
         self, client: EtcdClient, prefix: str, me: NodeId, *, limits: StoreLimits, random: Random, idle_seconds: float
     ) -> None:
+        self._home = HomeLoop("store", StoreClosed)
         self._me = me
         self._limits = limits
         self._rng = random
@@ -87,8 +89,12 @@ class EtcdStore:
         self._ready = trio.Event()
         self._is_complete = False
         self._closed = False
+        self._was_leave_cancelled = False
         self._reading_problem = "nothing was read from etcd yet"
         self._reading_failures = 0
+
+    def __reduce__(self) -> NoReturn:
+        raise self._home.copy_refused()
 
     # Reads
 
@@ -123,6 +129,8 @@ class EtcdStore:
 
     @property
     def problem(self) -> str:
+        if self._home.is_inherited:
+            return self._home.why_inherited
         if self._closed:
             return "the store has ended"
         return self._reading_problem or self._session.problem
@@ -134,50 +142,59 @@ class EtcdStore:
 
     async def wait_ready(self) -> None:
         """Wait for the first full read from etcd. Raises StoreClosed if the store has ended."""
+        self._home.check()
         await self._ready.wait()
         self._must_be_open()
 
     def own(self) -> dict[str, bytes]:
-        return dict(self._session.entries)
+        with self._home.lock():
+            return dict(self._session.entries)
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
-        return self._index.get(owner, key)
+        with self._home.lock():
+            return self._index.get(owner, key)
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        return self._index.get_all(key)
+        with self._home.lock():
+            return self._index.get_all(key)
 
     def entries(self, prefix: str = "") -> list[Entry]:
-        return self._index.entries(prefix)
+        with self._home.lock():
+            return self._index.entries(prefix)
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        return self._index.read(key)
+        with self._home.lock():
+            return self._index.read(key)
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
-        return self._index.shared(prefix)
+        with self._home.lock():
+            return self._index.shared(prefix)
 
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[Changes]]:
+        self._home.check()
         with self._watches.watch(prefix) as watch:
             yield watch
 
     def metrics(self) -> dict[str, int | float]:
         session, mirror = self._session, self._mirror
-        return {
-            "store_entries": self._index.entries_count,
-            "store_own_entries": len(session.entries),
-            "store_shared_values": self._index.shared_count,
-            "store_invalid_total": self._index.invalid,
-            "store_watch_overflows_total": self._watches.overflows,
-            "store_etcd_reading_failures_total": self._reading_failures,
-            "store_etcd_readings_total": mirror.readings,
-            "store_etcd_watches_total": mirror.watches,
-            "store_etcd_compactions_total": mirror.compactions,
-            "store_etcd_failovers_total": self._client.failovers,
-            "store_etcd_writes_total": session.writes,
-            "store_etcd_write_failures_total": session.failures,
-            "store_etcd_conflicts_total": session.conflicts,
-            "store_etcd_leases_lost_total": session.losses,
-        }
+        with self._home.lock():
+            return {
+                "store_entries": self._index.entries_count,
+                "store_own_entries": len(session.entries),
+                "store_shared_values": self._index.shared_count,
+                "store_invalid_total": self._index.invalid,
+                "store_watch_overflows_total": self._watches.overflows,
+                "store_etcd_reading_failures_total": self._reading_failures,
+                "store_etcd_readings_total": mirror.readings,
+                "store_etcd_watches_total": mirror.watches,
+                "store_etcd_compactions_total": mirror.compactions,
+                "store_etcd_failovers_total": self._client.failovers,
+                "store_etcd_writes_total": session.writes,
+                "store_etcd_write_failures_total": session.failures,
+                "store_etcd_conflicts_total": session.conflicts,
+                "store_etcd_leases_lost_total": session.losses,
+            }
 
     # Writes
 
@@ -225,18 +242,26 @@ class EtcdStore:
         return after
 
     async def leave(self) -> None:
-        """Delete this node's entries immediately, and close the store.
+        """Delete this node's entries immediately, and close the store. If this is cancelled, you may call it again.
 
         Raises:
             StoreUnavailable: etcd is unreachable; the entries expire with the lease.
         """
-        self._must_be_open()
+        if self._was_leave_cancelled:
+            self._home.check()
+        else:
+            self._must_be_open()
         self.end()
-        await self._session.leave()
+        try:
+            await self._session.leave()
+        except trio.Cancelled:
+            self._was_leave_cancelled = True
+            raise
 
     def _must_be_open(self) -> None:
         if self._closed:
             raise StoreClosed("the store has ended")
+        self._home.check()
 
     # Lifecycle, called by open_etcd_store
 
@@ -254,6 +279,7 @@ class EtcdStore:
 
     def end(self) -> None:
         """Close the store. Idempotent."""
+        self._was_leave_cancelled = False
         self._closed = True
         self._ready.set()
         self._watches.end()
@@ -263,14 +289,16 @@ class EtcdStore:
         for owner, entries in self._index.lapsing(changed, self._mirror.contents).items():
             self._lapses.add(Lapse(owner, (0, self._indexed_revision), entries), trio.current_time())
         self._indexed_revision = self._mirror.contents.revision
-        own, shared = self._index.change(changed, self._mirror.contents)
+        with self._home.lock():
+            own, shared = self._index.change(changed, self._mirror.contents)
         self._reading_problem = ""
         self._is_complete = True
         self._ready.set()
         self._watches.put(own, shared)
 
     def _on_commit(self, events: Sequence[Event]) -> None:
-        own, shared = self._index.change(self._mirror.contents.ahead(events), self._mirror.contents)
+        with self._home.lock():
+            own, shared = self._index.change(self._mirror.contents.ahead(events), self._mirror.contents)
         self._watches.put(own, shared)
 
 

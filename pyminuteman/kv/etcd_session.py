@@ -146,12 +146,18 @@ class EtcdSession:
                 if self._is_begun and not self._is_fenced:
                     await self._ensure_reconciled()  # or an unconfirmed write would make our token look like another's
                     await self._withdraw()
+            except trio.Cancelled:
+                self._is_reconciled = False  # a second call finds out how far this one came
+                raise
             except (EtcdError, StoreUnavailable) as error:
+                self._stop_writing()
                 raise StoreUnavailable(f"this node's entries remain until its lease ends: {error}") from None
-            finally:
-                self._is_fenced = True
-                self.problem = "this node has left the store"
-                self.entries.clear()
+            self._stop_writing()
+
+    def _stop_writing(self) -> None:
+        self._is_fenced = True
+        self.problem = "this node has left the store"
+        self.entries.clear()
 
     async def _withdraw(self) -> None:
         mine = self._keys.of_owner(self._owner)

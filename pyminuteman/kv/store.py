@@ -6,7 +6,7 @@ Invariants, of every engine:
    it, leaves, or has been unreachable for :attr:`StoreLimits.lease_seconds`. A deleted entry never comes back, unless its owner
    puts it again.
 2. A **shared value** may be changed by all nodes concurrently; its kind decides the merge (:mod:`pyminuteman.kv.operations`).
-3. Reading never waits and never fails: it uses a local copy, as fresh as the network allows.
+3. Reading never waits, and fails only in a forked child: it uses a local copy, as fresh as the network allows.
 4. A write that breaks a limit raises a :class:`~pyminuteman.kv.errors.StoreLimitError` in the caller, and changes nothing.
 5. A slow watcher's backlog is bounded: changes are reported as a set of keys, then as "everything".
 
@@ -115,7 +115,7 @@ def check_own_changes(changes: Mapping[str, bytes | None], own: Collection[str],
 
 
 class Store(Protocol):
-    """An open replicated store. Use it from one trio loop."""
+    """An open replicated store. Any thread may read it. Write, wait and watch in the trio loop that opened it."""
 
     @property
     def me(self) -> NodeId:

@@ -19,13 +19,15 @@ import random
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 import trio
 
 from pyminuteman._system.wall_clock import WallOffset
 from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.event_loop import check_trio
+from pyminuteman._util.home_loop import HomeLoop
+from pyminuteman._util.home_process import HomeProcess
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.codec import decode, encode
@@ -74,6 +76,7 @@ class GossipStore:
     """A :class:`~pyminuteman.kv.store.Store` replicated on every node, returned by :func:`open_store`."""
 
     def __init__(self, membership: Membership, replica: Replica, database: StoreDatabase | None) -> None:
+        self._home = HomeLoop("store", StoreClosed)
         self._membership = membership
         self._replica = replica
         self._clock = WallOffset()
@@ -87,6 +90,9 @@ class GossipStore:
         self._closed = False
         self._malformed = self._unknown = self._faults = self._write_failures = 0
         self._disk_problem = ""
+
+    def __reduce__(self) -> NoReturn:
+        raise self._home.copy_refused()
 
     # Reads
 
@@ -116,6 +122,8 @@ class GossipStore:
 
     @property
     def problem(self) -> str:
+        if self._home.is_inherited:
+            return self._home.why_inherited
         if self._closed:
             return "the store has ended"
         if not self._replica.is_ready:
@@ -132,42 +140,51 @@ class GossipStore:
 
     async def wait_ready(self) -> None:
         """Wait for the initial sync, or for ``alone_seconds`` without a neighbour. Raises StoreClosed once the store ends."""
+        self._home.check()
         await self._ready.wait()
         self._must_be_open()
 
     def own(self) -> dict[str, bytes]:
-        return self._replica.own()
+        with self._home.lock():
+            return self._replica.own()
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
-        return self._replica.owners.get(owner, key)
+        with self._home.lock():
+            return self._replica.owners.get(owner, key)
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        return self._replica.owners.get_all(key)
+        with self._home.lock():
+            return self._replica.owners.get_all(key)
 
     def entries(self, prefix: str = "") -> list[Entry]:
-        return self._replica.owners.entries(prefix)
+        with self._home.lock():
+            return self._replica.owners.entries(prefix)
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        return self._replica.read(key)
+        with self._home.lock():
+            return self._replica.read(key)
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
-        return self._replica.shared.values(prefix)
+        with self._home.lock():
+            return self._replica.shared.values(prefix)
 
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[Changes]]:
+        self._home.check()
         with self._watches.watch(prefix) as watch:
             yield watch
 
     def metrics(self) -> dict[str, int | float]:
-        return {
-            **self._replica.metrics(),
-            "store_packets_dropped_total": self._inbox.dropped,
-            "store_payloads_malformed_total": self._malformed,
-            "store_messages_unknown_total": self._unknown,
-            "store_internal_faults_total": self._faults,
-            "store_write_failures_total": self._write_failures,
-            "store_watch_overflows_total": self._watches.overflows,
-        }
+        with self._home.lock():
+            return {
+                **self._replica.metrics(),
+                "store_packets_dropped_total": self._inbox.dropped,
+                "store_payloads_malformed_total": self._malformed,
+                "store_messages_unknown_total": self._unknown,
+                "store_internal_faults_total": self._faults,
+                "store_write_failures_total": self._write_failures,
+                "store_watch_overflows_total": self._watches.overflows,
+            }
 
     # Writes
 
@@ -179,30 +196,42 @@ class GossipStore:
         await self.change_own({key: None})
         return present
 
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C then waits until the replica is whole again
     async def change_own(self, changes: Mapping[str, bytes | None]) -> None:
         self._must_be_open()
-        await self._perform(self._replica.change_own(changes))
-        await trio.lowlevel.checkpoint()
+        with self._home.lock():
+            outputs = self._replica.change_own(changes)
+        await self._publish(outputs)
 
+    @trio.lowlevel.enable_ki_protection
     async def update(self, key: SharedKey, *operations: Operation) -> SharedValue | None:
         check_kind("key", key, SharedKey, 'a SharedKey, such as SharedKey(Kind.COUNTER, "hits")')
         self._must_be_open()
         self._replica.wall_offset = self._clock.read()
-        outputs = self._replica.update(key, operations, trio.current_time())
+        with self._home.lock():
+            outputs = self._replica.update(key, operations, trio.current_time())
         value = self._replica.read(key)
-        await self._perform(outputs)
-        await trio.lowlevel.checkpoint()
+        await self._publish(outputs)
         return value
+
+    async def _publish(self, outputs: Iterable[Output]) -> None:
+        """Send a write even if its caller is cancelled. Other nodes would miss it until the next comparison."""
+        with trio.CancelScope(shield=True):  # sending never waits for the network
+            await self._perform(outputs)
+        await trio.lowlevel.checkpoint()
 
     async def leave(self) -> None:
         """Leave the cluster, which makes the other nodes drop our entries."""
         self._must_be_open()
-        await self._membership.leave()
-        self._close()
+        try:
+            await self._membership.leave()
+        finally:  # the membership says goodbye even if it is cancelled
+            self._close()
 
     def _must_be_open(self) -> None:
         if self._closed:
             raise StoreClosed("the store has ended")
+        self._home.check()
 
     # Lifecycle, called by open_store
 
@@ -223,7 +252,9 @@ class GossipStore:
                     nursery.start_soon(self._run_disk, self._database)
                 await self._perform(outputs)
                 async for notification in notifications:
-                    await self._perform(self._replica.on_membership(notification, trio.current_time()))
+                    with self._home.lock():
+                        outputs = self._replica.on_membership(notification, trio.current_time())
+                    await self._perform(outputs)
 
     def end(self) -> None:
         self._close()
@@ -236,12 +267,15 @@ class GossipStore:
 
     async def store(self, database: StoreDatabase) -> None:
         """Write pending changes to disk."""
+        if self._home.is_inherited:  # the database is the parent's
+            return
         replica = self._replica
         batch = Batch(replica.owners.take_unstored(), replica.shared.take_unstored())
         if not any(batch):
             return
         try:
-            await trio.to_thread.run_sync(database.write, batch)
+            with trio.CancelScope(shield=True):  # nobody else would write this batch
+                await trio.to_thread.run_sync(database.write, batch)
         except StoreDatabaseError as error:
             self._write_failures += 1
             if not self._disk_problem:
@@ -274,7 +308,8 @@ class GossipStore:
             return []
         if not is_unicast and isinstance(message, LogPart) and message.owner != sender:
             raise RemoteStoreError("a node may multicast only its own log")
-        return self._replica.handle(message, sender, trio.current_time())
+        with self._home.lock():
+            return self._replica.handle(message, sender, trio.current_time())
 
     async def _run_timers(self) -> None:
         while True:
@@ -283,12 +318,15 @@ class GossipStore:
             with trio.move_on_at(self._wake_at):
                 await self._sooner.wait()
             self._replica.wall_offset = self._clock.read()
-            await self._perform(self._replica.wake(trio.current_time()))
+            with self._home.lock():
+                outputs = self._replica.wake(trio.current_time())
+            await self._perform(outputs)
 
     async def _run_forgetting(self) -> None:
         while True:
             await trio.sleep(_FORGET_INTERVAL_SECONDS)
-            self._replica.forget(self._membership.members().keys())
+            with self._home.lock():
+                self._replica.forget(self._membership.members().keys())
 
     async def _run_disk(self, database: StoreDatabase) -> None:
         while True:
@@ -360,7 +398,7 @@ async def open_store(
         wall_offset=WallOffset().read(),
         alone_seconds=alone_seconds,
     )
-    database = None
+    home, database = HomeProcess(), None
     entries: dict[str, bytes] = {}
     if path is not None:
         database = await trio.to_thread.run_sync(StoreDatabase, Path(path))
@@ -378,8 +416,7 @@ async def open_store(
         finally:
             store.end()
             if database is not None:
-                with trio.CancelScope(shield=True):
-                    await store.store(database)
+                await store.store(database)
     finally:
-        if database is not None:
+        if database is not None and home.is_current:  # closing writes to the file
             database.close()

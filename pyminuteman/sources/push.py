@@ -11,16 +11,24 @@ import trio
 
 from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.event_loop import check_trio
+from pyminuteman._util.home_process import HomeProcess
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, SourceStatus
 from pyminuteman.vips.model import VIP
 
 _READERS_MAX: Final = 16
+
+_REPORTED_VIP = (
+    "expected pyminuteman.VIP objects, such as VIP.tcp(address, port, backends). What vips() returns is another class of "
+    "that name, which reports the state of a whole cluster. Keep your own list, and pass that"
+)
 
 
 def state_of(vips: Iterable[VIP], whose: str) -> SourceState:
     """The state that has these VIPs. Raises SourceError if two have the same key."""
     listed = tuple(vips)
     for vip in listed:
+        if type(vip).__name__ == "VIP" and not isinstance(vip, VIP):
+            raise TypeError(_REPORTED_VIP)
         check_kind("state", vip, VIP, "a collection of VIP")
     state = SourceState.of(listed)
     if state.problems:
@@ -36,14 +44,17 @@ class PushSource:
         self.status = SourceStatus(counters={"pushes": 0, "states": 0})
         self._last: SourceState | None = None
         self._readers: dict[LatestState, trio.lowlevel.TrioToken] = {}
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may push during a push
+        self._readers_home = HomeProcess()
 
     def push(self, state: SourceState | Iterable[VIP]) -> bool:
         """Replace the desired state, and return whether it changed. It does not block.
 
         Raises:
-            SourceError: Two VIPs have the same key. Nothing was changed.
+            SourceError: Two VIPs have the same key, or this is a forked child and the readers are in the parent. Nothing was
+                changed.
         """
+        self._check_process()
         if not isinstance(state, SourceState):
             state = state_of(state, self.name)
         here = trio.lowlevel.current_trio_token() if trio.lowlevel.in_trio_run() else None
@@ -62,6 +73,10 @@ class PushSource:
                     loop.run_sync_soon(self._deliver, reader)
         return has_changed
 
+    def _check_process(self) -> None:
+        if self._readers and not self._readers_home.is_current:
+            raise SourceError(f"{self.name} was opened before a fork, and works only in the parent process")
+
     def _deliver(self, reader: LatestState) -> None:
         """Hand the newest state to a reader, in the reader's loop."""
         if self._last is not None:
@@ -72,8 +87,10 @@ class PushSource:
     async def states(self) -> AsyncIterator[AsyncIterator[SourceState]]:
         """Yield states, starting with the newest. Raises SourceError if there are already 16 readers."""
         check_trio("a source")
+        self._check_process()
         latest = LatestState()
         with self._lock:
+            self._readers_home = HomeProcess()
             if len(self._readers) >= _READERS_MAX:
                 raise SourceError(f"{self.name} has {_READERS_MAX} readers already")
             self._readers[latest] = trio.lowlevel.current_trio_token()
