@@ -34,11 +34,13 @@ def shortfall(
     ]
     accepted = [claim.vip for claim in observation.judgement.accepted if claim.node == me and claim.source in sources]
     for vip in accepted:
-        resolution = observation.desired.resolutions[vip.key]
+        resolution = observation.desired.resolutions.get(vip.key)
+        if resolution is None:
+            continue  # a refresh is under way: either the wait has run out and says so, or this is a later change
         if resolution.exclusions:
             own = {backend.key for backend in vip.backends}
-            unfit = [one for one in resolution.exclusions if one.reason in _UNFIT and one.backend in own]
-            entries += [("refused", f"{vip.key}: backend {one.backend} is left out: {one.reason}") for one in unfit]
+            unfit = [out for out in resolution.exclusions if out.reason in _UNFIT and out.backend in own]
+            entries += [("refused", f"{vip.key}: backend {out.backend} is left out: {out.reason}") for out in unfit]
         entries += _of_services(observation, vip.key, resolution, managed, is_read=is_read)
     if accepted:
         entries += [("host", f"the host is not set up for VIPs: {step.reason}") for step in set_up if not step.ok]

@@ -49,6 +49,10 @@ def test_faults_that_do_not_concern_the_vips_of_these_sources_are_left_out() -> 
     assert found(vips=(), set_up=BROKEN_HOST) == []
 
 
+def test_a_claim_that_a_running_refresh_has_not_resolved_yet_is_skipped() -> None:
+    assert found(desired=DesiredTable().refresh(lambda _: Reach.UP)) == []
+
+
 @pytest.mark.parametrize(
     ("changes", "kind", "words"),
     [
