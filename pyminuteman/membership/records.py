@@ -126,6 +126,27 @@ class Record:
     protocol: tuple[int, int] = (1, 1)
     release: str | None = None
 
+    def to_dict(self) -> dict[str, Any]:
+        """The fields as plain values, which ``json.dumps`` accepts.
+
+        Ids are hexadecimal, ``endpoint`` is a text, ``tags`` is a dictionary, and ``state`` is ``alive`` or ``left``.
+        """
+        return {
+            "id": self.id.hex(),
+            "epoch": self.epoch,
+            "version": self.version,
+            "name": self.name,
+            "endpoint": str(self.endpoint),
+            "addresses": list(self.addresses),
+            "tags": dict(self.tags),
+            "state": self.state.name.lower(),
+            "neighbours": [node.hex() for node in self.neighbours],
+            "accused": [{"id": node.hex(), "epoch": epoch, "version": version} for node, epoch, version in self.accused],
+            "keys": [key.hex() for key in self.keys],
+            "protocol": list(self.protocol),
+            "release": self.release,
+        }
+
     def encode(self) -> EncodedRecord:
         """Encode the record for the wire.
 

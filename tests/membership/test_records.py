@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+import json
+from dataclasses import fields, replace
 from typing import Any
 
 import msgpack
@@ -23,6 +24,19 @@ from tests.support.messages import node_id, record, records
 @given(records)
 def test_a_record_comes_back_as_it_was(one: Record) -> None:
     assert Record.decode(one.encode()) == one
+
+
+def test_json_accepts_a_record_as_a_dictionary() -> None:
+    other = node_id(2)
+    full = replace(
+        record(1), tags=(("zone", "a"),), neighbours=(other,), accused=(Version(other, 3, 4),), keys=(b"\xff\0\0\1",)
+    )
+    plain = full.to_dict()
+    assert json.loads(json.dumps(plain)) == plain
+    assert list(plain) == [field.name for field in fields(Record)]
+    assert (plain["id"], plain["endpoint"], plain["state"]) == (str(full.id), str(full.endpoint), "alive")
+    assert (plain["tags"], plain["neighbours"], plain["keys"]) == ({"zone": "a"}, [str(other)], ["ff000001"])
+    assert plain["accused"] == [{"id": str(other), "epoch": 3, "version": 4}]
 
 
 def test_the_encoding_of_a_record_is_stable() -> None:
