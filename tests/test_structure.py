@@ -19,8 +19,10 @@ IMPURE = (
 )  # fmt: skip
 CONVERSIONS = {f"socket.{name}" for name in ("AF_INET", "AF_INET6", "getservbyname", "inet_aton", "inet_ntop", "inet_pton")}
 """These only convert addresses and the names of ports."""
-EXCEPTIONS = {PACKAGE / "membership/security/keyring.py": {"pyminuteman.membership.security.native_lane.NativeLane"}}
-"""The driver has a keyring share its keys with the heartbeat thread."""
+EXCEPTIONS = {
+    PACKAGE / "membership/security/keyring.py": {"pyminuteman.membership.security.native_lane.NativeLane", "threading.RLock"}
+}
+"""A keyring shares its keys with the heartbeat thread, and with the threads of a program."""
 _BLANK = {tokenize.COMMENT, tokenize.NL}
 
 

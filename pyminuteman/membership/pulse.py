@@ -17,9 +17,11 @@ import errno
 import logging
 import os
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from math import inf
 from typing import Any, Final
 
+from pyminuteman._util.home_process import HomeProcess
 from pyminuteman._util.packing import packb
 from pyminuteman._util.ticks import next_tick
 from pyminuteman.addresses import Endpoint, NodeId
@@ -27,7 +29,7 @@ from pyminuteman.membership.codec import PROTOCOL_VERSIONS
 from pyminuteman.membership.config import MembershipConfig, round_seconds, turn_seconds
 from pyminuteman.membership.detector import DetectorState
 from pyminuteman.membership.encoding import encode_identity
-from pyminuteman.membership.errors import KeyringError
+from pyminuteman.membership.errors import KeyringError, LocalProtocolError
 from pyminuteman.membership.gossip import Gossip
 from pyminuteman.membership.messages import DisconnectReason, Heartbeat, IndirectProbe, Peer
 from pyminuteman.membership.node import MembershipNode
@@ -35,7 +37,7 @@ from pyminuteman.membership.priority import REALTIME_PRIORITY, Priority, reason_
 from pyminuteman.membership.records import EncodedRecord, Record
 from pyminuteman.membership.security.cipher_check import check_cipher
 from pyminuteman.membership.security.keyring import Ring
-from pyminuteman.membership.security.native_lane import ffi, lib
+from pyminuteman.membership.security.native_lane import NativeLane, ffi, lib, owned
 from pyminuteman.membership.security.sealing import EXHAUSTED, SEALED_MAX_BYTES
 from pyminuteman.membership.steps import DeadlineDue, HeartbeatDue, Step
 from pyminuteman.membership.transport import NetworkTransport, Readiness, TransportCounters
@@ -86,6 +88,11 @@ def _endpoints(endpoints: Sequence[Endpoint]) -> Any:
         place.size = len(raw)
         ffi.memmove(place.packed, raw, len(raw))
     return packed
+
+
+def _free(_lane: NativeLane, pulse: Any) -> None:
+    """It takes the lane only to keep that alive until now."""
+    lib.pmm_pulse_free(pulse)
 
 
 class _Detector:
@@ -176,7 +183,8 @@ class _Detector:
         if not self.peers:
             return []
         watches = ffi.new("struct pmm_watched[]", len(self.peers))
-        count = lib.pmm_pulse_watched(self._pulse, watches, len(self.peers))
+        # The array's own length, because the loop may add a peer while another thread reads the metrics.
+        count = lib.pmm_pulse_watched(self._pulse, watches, len(watches))
         # Copies, because an item of a cffi array points into the array and does not keep it alive.
         return [ffi.new("struct pmm_watched *", watch) for watch in watches[0:count]]
 
@@ -241,7 +249,8 @@ class Pulse:
         if status:
             raise OSError(-status, f"cannot start the failure detector's thread: {os.strerror(-status)}")
         # Freed with the last reference, so the detector and gossip stay usable after close(), and always before the ring.
-        self._pulse: Any = ffi.gc(out[0], lambda pulse, _lane=self._lane: lib.pmm_pulse_free(pulse))
+        self._pulse: Any = owned(out[0], partial(_free, self._lane))
+        self._home = HomeProcess()
         self._readiness = Readiness(lib.pmm_pulse_eventfd(self._pulse))
         self.hurry = self._readiness.hurry
         self.detector = _Detector(self._pulse)
@@ -278,6 +287,8 @@ class Pulse:
 
     def close(self) -> None:
         """Stop the thread. Idempotent."""
+        if not self._home.is_current:  # a forked child has no such thread to wait for
+            return
         self._readiness.close()
         lib.pmm_pulse_stop(self._pulse)
 
@@ -331,6 +342,7 @@ class Pulse:
         return Differs(node, event.number)
 
     def send(self, plain: bytes, to: Endpoint) -> None:
+        self._home.check(LocalProtocolError)  # a forked child would seal with its parent's nonces
         target = self._targets.get(to)
         if target is None:
             if len(self._targets) >= _WATCHED_MAX:
