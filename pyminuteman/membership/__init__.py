@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from pyminuteman._util.lazy import lazy_exports
 
 if TYPE_CHECKING:
+    from pyminuteman._util.portal.proxies import Stream as Stream
     from pyminuteman.membership.blocking import BlockingMembership as BlockingMembership
     from pyminuteman.membership.config import MembershipConfig as MembershipConfig
     from pyminuteman.membership.effects import Conflict as Conflict
@@ -71,7 +72,7 @@ else:
     __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
-            "blocking": "BlockingMembership",
+            "blocking": "BlockingMembership Stream",
             "config": "MembershipConfig",
             "effects": (
                 "Conflict Delivered Effect EpochTaken LocalStall MemberDown MemberLeft MemberStatus MemberSuspect "

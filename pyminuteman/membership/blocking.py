@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pyminuteman._util.portal.proxies import Proxy, blocking, same, streaming
+from pyminuteman._util.portal.proxies import Stream as Stream
 from pyminuteman.addresses import Contact, NodeId
 from pyminuteman.membership.messages import Peer
 from pyminuteman.membership.priority import Priority

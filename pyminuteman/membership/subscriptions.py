@@ -14,6 +14,7 @@ from typing import Final, Self, TypeVar
 
 import trio
 
+from pyminuteman._util.portal.handles import Handle, HomeLoop, defers_ctrl_c
 from pyminuteman.membership.effects import (
     Conflict,
     Delivered,
@@ -29,6 +30,7 @@ from pyminuteman.membership.effects import (
     PartitionSuspected,
     ViewChanged,
 )
+from pyminuteman.membership.errors import LocalProtocolError
 
 NOTIFICATIONS_KEPT: Final = 1024
 """Notifications that wait for a reader before they are coalesced."""
@@ -40,18 +42,20 @@ BYTES_KEPT: Final = 256 * 1024 * 1024
 T_co = TypeVar("T_co", covariant=True)
 
 
-class Inbox(trio.abc.ReceiveChannel[T_co]):
+@defers_ctrl_c
+class Inbox(Handle, trio.abc.ReceiveChannel[T_co]):
     """A subscriber's queue. Read it with ``async for`` or :meth:`receive`; close it, or use ``with``, to unsubscribe."""
 
     def __init__(self, forget: Callable[[Inbox[T_co]], object]) -> None:
         self._items: deque[T_co] = deque()
         self._readers = trio.lowlevel.ParkingLot()
         self._forget = forget
-        self._closed = False
+        self._home = HomeLoop()
+        self._closed = self._forgotten = False
         self._ended = False
 
     def __len__(self) -> int:
-        return len(self._items)
+        return 0 if self._closed else len(self._items)
 
     def receive_nowait(self) -> T_co:
         """Return the next item without waiting.
@@ -61,6 +65,7 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
             trio.EndOfChannel: The queue is empty and the membership has ended.
             trio.ClosedResourceError: You closed it.
         """
+        self._home.process.check(LocalProtocolError)
         if self._closed:
             raise trio.ClosedResourceError
         if self._items:
@@ -76,20 +81,23 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
             trio.EndOfChannel: The membership has ended, and all was read.
             trio.ClosedResourceError: You closed it.
         """
-        await trio.lowlevel.checkpoint_if_cancelled()
+        self._home.adopt()
+        await trio.lowlevel.checkpoint()  # not after the item is taken, where an interrupt would lose it
         while True:
             try:
-                item = self.receive_nowait()
+                return self.receive_nowait()
             except trio.WouldBlock:
-                await self._readers.park()
-                continue
-            await trio.lowlevel.cancel_shielded_checkpoint()
-            return item
+                pass
+            await self._readers.park()
 
     def close(self) -> None:
-        """Unsubscribe. Idempotent."""
-        if not self._closed:
-            self._closed = True
+        """Unsubscribe. Any thread or signal handler may call this, any number of times."""
+        self._closed = True
+        self._home.soon(self._unsubscribe)
+
+    def _unsubscribe(self) -> None:
+        if not self._forgotten:
+            self._forgotten = True
             self._items.clear()
             self._readers.unpark_all()
             self._forget(self)
@@ -110,6 +118,7 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
         self._readers.unpark_all()
 
 
+@defers_ctrl_c
 class PacketInbox(Inbox[Delivered]):
     """A queue of the packets of one topic. ``dropped`` counts those lost because they were not read in time."""
 
@@ -122,6 +131,8 @@ class PacketInbox(Inbox[Delivered]):
 
     def put(self, packet: Delivered) -> bool:
         """Queue a packet; False if the oldest was dropped to make room. Called by the driver."""
+        if self._closed:
+            return True
         before = self.dropped
         self._items.append(packet)
         self._free_bytes -= len(packet.payload)

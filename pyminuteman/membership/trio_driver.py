@@ -17,6 +17,7 @@ import trio
 from pyminuteman._system.wall_clock import WallOffset
 from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.home_process import HomeProcess
+from pyminuteman._util.portal.handles import Handle, defers_ctrl_c
 from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.addresses import Address, Contact, NodeId
 from pyminuteman.membership.config import MembershipConfig
@@ -90,7 +91,8 @@ async def stop(membership: Membership) -> None:
         await membership._last_writes.deliver(is_leaving=False)  # noqa: SLF001 - of this module
 
 
-class Membership:
+@defers_ctrl_c
+class Membership(Handle):
     """A running cluster member, returned by :func:`~pyminuteman.membership.open_membership`. Use it from one event loop."""
 
     def __init__(
@@ -349,6 +351,7 @@ class Membership:
         self._must_be_running()
         if not isinstance(self._ring, Keyring):
             raise KeyringError("this node was started without keys, and has none to change")
+        trio.current_time()  # it raises in another thread, where the keys must not change without the record
         alive = (member.record for member in self.members().values() if member.status is MemberStatus.ALIVE)
         in_use = {key for record in alive for key in record.keys[:1]}
         kept = self._ring.replace(keys, used_elsewhere=in_use.difference(revoked))
@@ -372,6 +375,7 @@ class Membership:
                     await trio.sleep(_GOODBYE_PAUSE_SECONDS)
 
     def _must_be_running(self) -> None:
+        self._home.check(LocalProtocolError)
         if self._left or self._ended:
             raise LocalProtocolError("this node has left the cluster")
 
@@ -434,7 +438,7 @@ class Membership:
     def _notify(self, notification: Notification) -> None:
         match notification:
             case Delivered():
-                for inbox in self._topics.get(notification.topic, ()):
+                for inbox in tuple(self._topics.get(notification.topic, ())):
                     self._deliver(notification, inbox)
                 return
             case ViewChanged(active) if active:
@@ -448,7 +452,7 @@ class Membership:
                 self._unsaved.set()
             case _:
                 pass
-        for listener in self._listeners:
+        for listener in tuple(self._listeners):  # another thread may open and close one meanwhile
             listener.put(notification)
 
     def _deliver(self, packet: Delivered, inbox: PacketInbox) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from pyminuteman._util.lazy import lazy_exports
 
 if TYPE_CHECKING:
+    from pyminuteman._util.portal.proxies import Stream as Stream
     from pyminuteman.node.errors import AnotherNode as AnotherNode
     from pyminuteman.node.errors import NoSuchThing as NoSuchThing
     from pyminuteman.node.errors import NotBalanced as NotBalanced
@@ -33,7 +34,7 @@ else:
         {
             "errors": "AnotherNode NoSuchThing NotBalanced NotDrained NotNow NotReady",
             "events": "EventStream",
-            "node": "BlockingNode Node",
+            "node": "BlockingNode Node Stream",
             "opening": "open_node",
         },
     )

@@ -13,13 +13,15 @@ from pyminuteman._system.client_identity import user_name
 from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.home_process import HomeProcess
 from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.portal.handles import Handle, defers_ctrl_c
 from pyminuteman._util.portal.proxies import Proxy, blocking, streaming
+from pyminuteman._util.portal.proxies import Stream as Stream
 from pyminuteman.api import schema
 from pyminuteman.api.problems.vips import ADD_NETWORK
 from pyminuteman.api.targets import checked_reason, find_backend, find_node_to_forget, find_target
 from pyminuteman.api.views import drains_view, held_back_view, members_view, status_view
 from pyminuteman.api.vip_views import backends_view
-from pyminuteman.api.waiting import backend_text, not_drained, not_in_kernel, not_ready
+from pyminuteman.api.waiting import backend_text, not_drained, not_in_kernel, not_ready, vip_text
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.node_api import NodeAPI
@@ -79,7 +81,8 @@ def parts_of(node: Node) -> Parts:
     return node._parts  # noqa: SLF001 - of this module
 
 
-class Node:
+@defers_ctrl_c
+class Node(Handle):
     """A running node, as :func:`~pyminuteman.node.open_node` gives it.
 
     Its operations are those of the daemon's API, with the same results (:mod:`pyminuteman.api.schema`). After the end of the
@@ -138,7 +141,7 @@ class Node:
         return await self._wait(names if PROGRAM in self._commands.pushed else names - {PROGRAM}, timeout_seconds)
 
     async def wait_ready(
-        self, backend: str | Backend, *, vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+        self, backend: str | Backend, *, vip: str | VIP | None = None, timeout_seconds: float = _WAIT_SECONDS
     ) -> None:
         """Wait until a backend passes its health check, and this host sends it connections or has it standing by.
 
@@ -146,7 +149,7 @@ class Node:
 
         Args:
             backend: A ``Backend``, or an address and port: ``10.0.0.5:8080``. If no VIP lists it yet, this waits for that too.
-            vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all that list it.
+            vip: Only behind this ``VIP``, or one such as ``tcp://198.18.0.1:80``; None for all that list it.
             timeout_seconds: How long to wait.
 
         Raises:
@@ -154,7 +157,7 @@ class Node:
             NoSuchThing: ``backend`` is not an address with a port.
         """
         text = backend_text(backend)
-        obstacle = await self._until(partial(self._waits.why_not_ready, text, str(vip or "")), timeout_seconds)
+        obstacle = await self._until(partial(self._waits.why_not_ready, text, vip_text(vip)), timeout_seconds)
         if obstacle is not None:
             raise not_ready(text, timeout_seconds, obstacle)
 
@@ -206,7 +209,9 @@ class Node:
 
     # Operations
 
-    async def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
+    async def drain(
+        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""
+    ) -> None:
         """Take a node, or a backend, out of service on all hosts. Its open connections continue.
 
         The floating addresses of a drained node move to another node, if one can take them. That does cut the open connections
@@ -216,7 +221,7 @@ class Node:
             node: Name, label or id.
             backend: Instead of a node, a ``Backend``, or a text such as ``10.0.0.5:8080`` or ``web1:8080``. A drain by the
                 host name in a VIP file follows that name to new addresses.
-            vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all.
+            vip: Only behind this ``VIP``, or one such as ``tcp://198.18.0.1:80``; None for all.
             reason: Shown with the drain on all nodes.
 
         Raises:
@@ -227,7 +232,12 @@ class Node:
         await self._applied()
 
     async def wait_drained(
-        self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+        self,
+        *,
+        node: str = "",
+        backend: str | Backend = "",
+        vip: str | VIP | None = None,
+        timeout_seconds: float = _WAIT_SECONDS,
     ) -> None:
         """Wait until every live node has applied a drain, and has no connections to its target. Name it as in :meth:`drain`.
 
@@ -241,16 +251,20 @@ class Node:
         if obstacle is not None:
             raise not_drained(node or text, timeout_seconds, obstacle)
 
-    async def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | None = None, reason: str = "") -> None:
+    async def undrain(
+        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""
+    ) -> None:
         """Undo a drain. Name the target as in :meth:`drain`."""
         await self._commands.undrain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
         await self._applied()
 
-    async def set_weight(self, backend: str | Backend, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
+    async def set_weight(
+        self, backend: str | Backend, weight: int | None, *, vip: str | VIP | None = None, reason: str = ""
+    ) -> None:
         """Override a backend's weight (0 to 65535) on all hosts. None restores the source's weight."""
         if weight is not None and (type(weight) is not int or not 0 <= weight <= WEIGHT_MAX):
             raise ValueError(f"weight: expected a whole number from 0 to {WEIGHT_MAX}, or None, not {weight!r}")
-        target = find_backend(backend_text(backend), str(vip or ""), await self._observe())
+        target = find_backend(backend_text(backend), vip_text(vip), await self._observe())
         if weight is None:
             await self._commands.clear_weight(target, by=await _user(), reason=checked_reason(reason))
         else:
@@ -292,7 +306,7 @@ class Node:
         self._must_be_open()
         return await self._parts.status.observe(statistics=statistics)
 
-    async def _target(self, node: str, backend: str | Backend, vip: str | None) -> OverrideTarget:
+    async def _target(self, node: str, backend: str | Backend, vip: str | VIP | None) -> OverrideTarget:
         return find_target(*_named(node, backend, vip), await self._observe())
 
     async def _applied(self, sources: Collection[str] = (), seconds: float = _WAIT_SECONDS) -> bool:
@@ -337,11 +351,11 @@ def _for_programs(problem: str) -> str:
     return problem.replace(ADD_NETWORK, f"{ADD_NETWORK} (in a program, with networks= of open_node)")
 
 
-def _named(node: str, backend: str | Backend, vip: str | None) -> tuple[str, str, str]:
+def _named(node: str, backend: str | Backend, vip: str | VIP | None) -> tuple[str, str, str]:
     """The target of a drain as texts."""
     if bool(node) == bool(backend) or (node and vip):
         raise ValueError("name either a node, or a backend with or without its vip")
-    return str(node or ""), backend_text(backend or ""), str(vip or "")
+    return str(node or ""), backend_text(backend or ""), vip_text(vip)
 
 
 async def _user() -> str:

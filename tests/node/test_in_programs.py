@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import inspect
+import math
 import pydoc
+import queue
 import subprocess
 import sys
 from unittest.mock import Mock, create_autospec
 
 import pytest
 
-from pyminuteman.membership import BlockingMembership, HostNotReady, Membership, open_membership, state_directory
+from pyminuteman import VIP, Backend, open_node
+from pyminuteman.errors import NoTrioLoop
+from pyminuteman.membership import BlockingMembership, HostNotReady, Membership, Stream, open_membership, state_directory
 from pyminuteman.node import BlockingNode, Node
+from pyminuteman.testing.fake_kernel import FakeKernel
 
 FORKING = """
 import asyncio, os, trio
@@ -96,3 +102,65 @@ def test_a_forbidden_state_directory_suggests_root(tmp_path, monkeypatch):
     monkeypatch.setattr(state_directory, "_lock_of", Mock(side_effect=PermissionError(errno.EACCES, "Permission denied")))
     with pytest.raises(HostNotReady, match="Run as root, or choose a state directory"):
         state_directory.StateDirectory(tmp_path)
+
+
+def test_a_node_takes_a_vip_as_vip_and_explains_the_other_class_of_that_name():
+    web = VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 8080)])
+    with open_node(kernel=FakeKernel()) as node:
+        node.set_vips([web])
+        node.wait_ready("10.0.0.5:8080", vip=web)
+        node.set_weight("10.0.0.5:8080", 7, vip=web)
+        node.drain(backend="10.0.0.5:8080", vip=web)
+        assert len(node.drains()) == 1
+        with pytest.raises(TypeError, match=r"vips\(\) returns is another class"):
+            node.set_vips(node.vips())
+
+
+def test_events_can_be_read_without_waiting_or_with_a_timeout():
+    with open_node(kernel=FakeKernel()) as node:
+        node.set_vips([VIP.tcp("198.18.0.1", 80)])
+        with node.events(since=0) as events:
+            assert isinstance(events, Stream)
+            assert events.receive(timeout_seconds=0).id == 1
+            with pytest.raises(queue.Empty):
+                list(iter(events.receive_nowait, None))
+        with pytest.raises(EOFError):
+            events.receive_nowait()
+
+
+def test_a_read_times_out_with_and_without_asyncio():
+    async def main():
+        async with open_membership(name="a", bind="127.0.0.1:0", leave_at_end=False) as member:
+            await member.subscribe("work").receive(timeout_seconds=0.01)
+
+    with pytest.raises(TimeoutError):
+        asyncio.run(main())
+    with open_membership(name="a", bind="127.0.0.1:0", leave_at_end=False) as member, member.subscribe("work") as packets:
+        for seconds, error in [
+            (0, TimeoutError),
+            (0.01, TimeoutError),
+            (-1, ValueError),
+            (math.nan, ValueError),
+            ("1", TypeError),
+        ]:
+            with pytest.raises(error, match="timeout_seconds"):
+                packets.receive(timeout_seconds=seconds)
+
+
+def test_async_with_under_another_event_loop_names_the_remedy():
+    opening = open_membership(name="a", bind="127.0.0.1:0", leave_at_end=False)
+    with pytest.raises(NoTrioLoop, match=r"Twisted.*plain 'with'"):
+        opening.__aenter__().send(None)
+    with opening as member:
+        assert member.members() == {}
+
+
+@pytest.mark.parametrize("is_thread_green", [False, True])
+def test_a_monkey_patch_is_named_with_its_remedy(is_thread_green, monkeypatch):
+    with monkeypatch.context() as patch:
+        if is_thread_green:
+            patch.setattr("threading.get_ident", lambda: 1)
+        else:
+            patch.delattr("select.epoll")
+        with pytest.raises(NoTrioLoop, match=r"gevent.*eventlet.*DaemonClient"), open_node(kernel=FakeKernel()):
+            pytest.fail("it has opened")

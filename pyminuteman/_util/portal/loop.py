@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from concurrent.futures import Future, InvalidStateError
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
 
 import trio
 
+from pyminuteman._util.home_process import HomeProcess
 from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.portal.latch import Latch
 
 T = TypeVar("T")
 _log = logging.getLogger("pyminuteman")
+_JOIN_SECONDS: Final = 1.0
+"""The thread has nothing left to do by then. Without a limit, a signal handler could wait for the join that it interrupted."""
 
 
 @asynccontextmanager
@@ -29,10 +35,13 @@ async def kept_open(part: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
     """
     scope, closing, closed = trio.CancelScope(), trio.Event(), trio.Event()
 
+    @trio.lowlevel.enable_ki_protection
     async def keep(*, task_status: trio.TaskStatus[T]) -> None:
         try:
             with scope:
                 async with part as opened:
+                    # After a cancellation, started() hands nothing over, and nobody would ever set ``closing``.
+                    await trio.lowlevel.checkpoint_if_cancelled()
                     scope.shield = True
                     task_status.started(opened)
                     await closing.wait()
@@ -40,8 +49,8 @@ async def kept_open(part: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
             closed.set()
 
     async with open_background() as nursery:
-        opened: Any = await nursery.start(keep)
         try:
+            opened: Any = await nursery.start(keep)
             yield opened
         finally:
             scope.shield = trio.current_effective_deadline() == -math.inf  # which means: the block is cancelled
@@ -67,131 +76,252 @@ class LoopEnded(Exception):
     """The part was closed before a call had ended."""
 
 
+class Call(Generic[T]):
+    """One call's way back from the loop's thread."""
+
+    _result: T
+
+    def __init__(self) -> None:
+        self.done: Final = Latch()
+        self.scope: Final = trio.CancelScope()
+        self._error: BaseException | None = None
+
+    def run(self, function: Callable[[], T]) -> None:
+        try:
+            self._result = function()
+        except BaseException as error:  # noqa: BLE001 - raised in the caller's thread
+            self._error = error
+        self.done.set()
+
+    async def run_async(self, function: Callable[[], Awaitable[T]], before: trio.Event, begun: trio.Event) -> None:
+        self._error = LoopEnded()  # unless it comes to an end of its own
+        try:
+            # Trio runs new tasks in a random order, which would let an older set_vips overwrite a newer one.
+            await before.wait()
+            begun.set()
+            with self.scope:
+                self._result = await function()
+                self._error = None
+        except Exception as error:  # noqa: BLE001 - raised in the caller's thread
+            self._error = error
+        finally:
+            self.done.set()
+
+    def refuse(self) -> None:
+        self._error = LoopEnded()
+        self.done.set()
+
+    def result(self) -> T:
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+
+class _Bell:
+    """Wakes the loop. The descriptor is closed with the last reference, and so never under a caller that still rings."""
+
+    _descriptor = -1
+
+    def __init__(self) -> None:
+        self._descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+
+    def ring(self) -> None:
+        os.eventfd_write(self._descriptor, 1)
+
+    async def wait(self) -> None:
+        await trio.lowlevel.wait_readable(self._descriptor)
+        os.eventfd_read(self._descriptor)
+
+    def __del__(self, close: Callable[[int], None] = os.close) -> None:  # at exit, the module's names may be gone
+        if self._descriptor >= 0:
+            close(self._descriptor)
+
+
 class LoopThread:
     """A thread that opens a part on trio, and runs calls from other threads until :meth:`stop`.
+
+    A caller only appends to a queue, rings a bell and waits for a :class:`Latch`. All else happens in the thread, which
+    signal handlers never interrupt. Trio's ``run_sync_soon`` would not do: it takes a lock that the loop needs in order to end,
+    so a handler that closes the part could wait for ever.
 
     Trio touches signal handlers and the wake-up descriptor only in the main thread, so the program keeps its own.
 
     Attributes:
-        opened: Resolves to the part, or to None if it was not opened.
-        ended: Resolves once the part is closed, to the error that ended it, or to None.
+        opened: Set once ``part`` is there, or the thread has ended without it.
+        ended: Set once the part is closed. ``failure`` is then the error that ended it, or None.
     """
 
-    def __init__(self, part: AbstractAsyncContextManager[Any]) -> None:
-        self.opened: Final[Future[Any]] = Future()
-        self.ended: Final[Future[BaseException | None]] = Future()
-        self._part = part
-        self._token: trio.lowlevel.TrioToken | None = None
-        self._scope = trio.CancelScope()
+    def __init__(self, opening: AbstractAsyncContextManager[Any]) -> None:
+        self.opened: Final = Latch()
+        self.ended: Final = Latch()
+        self.home: Final = HomeProcess()
+        self.part: Any = None
+        self.failure: BaseException | None = None
+        self._opening = opening
+        self._jobs: deque[Callable[[], object]] = deque()
+        self._bell: _Bell | None = None
         self._calls: trio.Nursery | None = None
         self._last_begun = trio.Event()
         self._last_begun.set()
-        self._is_stopped = False
+        self._has_begun = self._is_stopped = False
+        self._ident: int | None = None
+        self._turn_after_end = threading.RLock()
         # A daemon thread, so that a program which never leaves the block can still end.
         self._thread = threading.Thread(target=self._main, name="pyminuteman", daemon=True)
 
     def start(self) -> None:
-        self._thread.start()
+        handled = sys.exception()
+        try:
+            self._thread.start()
+        except RuntimeError as error:
+            if error.__context__ is None or error.__context__ is handled:
+                raise
+            # An interrupt has hit the Event in start(), which then releases its lock twice.
+            raise error.__context__ from None
+
+    @property
+    def is_own_thread(self) -> bool:
+        return threading.get_ident() == self._ident
+
+    @property
+    def _is_reachable(self) -> bool:
+        """The thread is gone in a forked child, and frozen while the interpreter shuts down."""
+        return self.home.is_current and not sys.is_finalizing()
 
     @property
     def is_running(self) -> bool:
-        """Whether the thread can still answer. It cannot in a forked child, or while the interpreter shuts down."""
-        return self._thread.is_alive() and not sys.is_finalizing()
+        """After :meth:`stop`, whether there is an end to wait for. ``Thread.is_alive`` can be wrong after an interrupt."""
+        return self._has_begun and not self.ended.is_set and self._is_reachable
 
     def stop(self) -> None:
         """Begin to close the part."""
-        self._is_stopped = True  # before the token is read: the loop does the two in the opposite order
-        self._soon(self._scope.cancel)
+        self._is_stopped = True  # before the bell and ``_has_begun`` are read: the thread does these in the opposite order
+        self._ring()
 
-    def join(self) -> None:
-        """Wait for the end of the thread, which takes no time once :attr:`ended` has resolved."""
+    def close(self) -> None:
+        """Close the part, and wait for the end of the thread."""
+        self.stop()
+        if self.is_own_thread:
+            return
         if self.is_running:
-            self._thread.join()
+            self.ended.block()
+        if self.ended.is_set and self._is_reachable:
+            self._thread.join(_JOIN_SECONDS)
 
     def call(self, function: Callable[[], T]) -> T:
         """Call a function that does not wait, in the loop's thread. Once the loop has ended, it is called here."""
-        future: Future[T] = Future()
-
-        def run() -> None:
-            try:
-                future.set_result(function())
-            except Exception as error:  # noqa: BLE001 - raised in the caller's thread
-                future.set_exception(error)
-
-        if threading.current_thread() is self._thread or not self._soon(run):
+        if self.is_own_thread or not self._is_reachable:
             return function()
-        return future.result()
+        call: Call[T] = Call()
+        if self.soon(partial(call.run, function)):
+            call.done.block()
+            return call.result()
+        self.ended.block()
+        with self._turn_after_end:
+            return function()
 
-    def submit(self, function: Callable[[], Awaitable[T]]) -> Future[T]:
+    def block(self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the loop. Calls begin in the order in which they were made.
 
-        Cancelling the future cancels the call, and the end of the loop gives :class:`LoopEnded`.
+        An interrupt cancels the call, and the end of the loop gives :class:`LoopEnded`.
         """
-        future: Future[T] = Future()
-        scope = trio.CancelScope()
+        call: Call[T] = Call()
+        try:
+            self._submit(call, function)
+            call.done.block()
+        except BaseException:
+            self.soon(call.scope.cancel)
+            raise
+        return call.result()
 
-        def fail(error: Exception) -> None:
-            with suppress(InvalidStateError):  # it is cancelled, or has its result
-                future.set_exception(error)
+    async def wait(self, function: Callable[[], Awaitable[T]]) -> T:
+        """Like :meth:`block`, under asyncio."""
+        call: Call[T] = Call()
+        try:
+            self._submit(call, function)
+            await call.done.wait()
+        except BaseException:
+            self.soon(call.scope.cancel)
+            raise
+        return call.result()
 
-        def start() -> None:
-            if self._calls is None:
-                fail(LoopEnded())
-                return
-            before, self._last_begun = self._last_begun, trio.Event()
-            self._calls.start_soon(run, before, self._last_begun)
-
-        async def run(before: trio.Event, begun: trio.Event) -> None:
-            try:
-                # Trio runs new tasks in a random order, which would let an older set_vips overwrite a newer one.
-                await before.wait()
-                begun.set()
-                with scope:
-                    result = await function()
-                    with suppress(InvalidStateError):
-                        future.set_result(result)
-            except Exception as error:  # noqa: BLE001 - raised in the caller's thread
-                fail(error)
-            finally:
-                fail(LoopEnded())
-
-        future.add_done_callback(lambda _: future.cancelled() and self._soon(scope.cancel))
-        if not self._soon(start):
-            fail(LoopEnded())
-        return future
-
-    def _soon(self, function: Callable[[], object]) -> bool:
-        """Have the loop call a function; return False if it is not running. Trio calls every function that it has accepted."""
-        if self._token is None or not self.is_running:
+    def soon(self, job: Callable[[], object]) -> bool:
+        """Have the thread call a function that raises nothing. Return False if it never will."""
+        if self.ended.is_set or not self._is_reachable:
             return False
         try:
-            self._token.run_sync_soon(function)
-        except trio.RunFinishedError:
+            self._jobs.append(job)
+            if self._ring():  # the thread drops the bell before its last look at the queue
+                return True
+        except BaseException:
+            self._ring()  # or the job would take effect at some later time
+            raise
+        try:
+            self._jobs.remove(job)
+        except ValueError:  # that last look has found it
+            return True
+        return False
+
+    def _ring(self) -> bool:
+        bell = self._bell
+        if bell is None or not self._is_reachable:
             return False
+        bell.ring()
         return True
 
+    def _submit(self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
+        if not self.soon(partial(self._begin, call, function)):
+            raise LoopEnded
+
+    # The rest runs in the thread.
+
+    def _begin(self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
+        if self._calls is None:
+            call.refuse()
+            return
+        before, self._last_begun = self._last_begun, trio.Event()
+        self._calls.start_soon(call.run_async, function, before, self._last_begun)
+
     def _main(self) -> None:
-        failure = None
+        self._ident = threading.get_ident()
+        self._has_begun = True
         try:
-            trio.run(self._run, clock=_MonotonicClock())
+            if not self._is_stopped:
+                trio.run(self._run, clock=_MonotonicClock())
         except BaseException as error:  # noqa: BLE001 - raised in the caller's thread
-            failure = error
-            if self.opened.done() and not self._is_stopped:
+            self.failure = error
+            if self.opened.is_set and not self._is_stopped:
                 # A caller without an event loop cannot be interrupted, and learns of it only with its next call.
                 _log.error("the node has stopped because of an error: %s", error)
-        self.ended.set_result(failure)
-        if not self.opened.done():
-            self.opened.set_result(None)
+        finally:
+            self._bell = None
+            self._do_jobs()
+            self._ident = None  # a later thread may get the same number
+            self.ended.set()
+            self.opened.set()
 
     async def _run(self) -> None:
-        self._token = trio.lowlevel.current_trio_token()
-        if self._is_stopped:
-            return
-        with self._scope:
-            async with kept_open(self._part) as opened, open_background() as calls:
-                try:
-                    self._calls = calls
-                    self.opened.set_result(opened)
-                    await trio.sleep_forever()
-                finally:
-                    self._calls = None
+        scope = trio.CancelScope()
+        async with open_background() as nursery:
+            nursery.start_soon(self._serve, scope)  # outside the scope, so that reads are answered during the goodbye
+            self._bell = _Bell()
+            with scope:
+                async with kept_open(self._opening) as self.part, open_background() as calls:
+                    try:
+                        self._calls = calls
+                        self.opened.set()
+                        await trio.sleep_forever()
+                    finally:
+                        self._calls = None
+
+    async def _serve(self, scope: trio.CancelScope) -> None:
+        while self._bell is not None:
+            self._do_jobs()
+            if self._is_stopped:
+                scope.cancel()
+            await self._bell.wait()
+
+    def _do_jobs(self) -> None:
+        with suppress(IndexError):  # at the end, callers take their jobs back
+            for _ in range(len(self._jobs)):  # not those that come meanwhile, which could starve the part
+                self._jobs.popleft()()

@@ -2,31 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+import inspect
+import select
+import threading
+import weakref
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
 from types import TracebackType
-from typing import Any, Final, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
 
 import trio
 
+from pyminuteman._util.portal.handles import Handle, defers_ctrl_c
+from pyminuteman._util.portal.latch import SIGNAL_DELAY_SECONDS
 from pyminuteman._util.portal.loop import LoopThread, kept_open
 from pyminuteman._util.portal.proxies import Caller, Proxy
+from pyminuteman.errors import NoTrioLoop
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
 
 T = TypeVar("T")
 P = ParamSpec("P")
 BlockingT = TypeVar("BlockingT", bound=Proxy)
 
-_SIGNAL_DELAY_SECONDS: Final = 0.25
-"""How long a signal can go unnoticed in an idle asyncio program. To a person at the keyboard, this is still at once."""
+_PATCHED: Final = (
+    "a node or a membership needs a real thread and select.epoll, and a monkey patch such as gevent's or eventlet's has "
+    "replaced them. Open it in a process without that patch. This process can then reach a daemon, or a node with api=True, "
+    "through pyminuteman.api.client.DaemonClient"
+)
+_OTHER_LOOP: Final = (
+    "'async with' works in a task of asyncio or trio, and none runs here. Under Twisted or another event loop, use a plain "
+    "'with', and make the calls that wait in a thread, as in deferToThread(node.set_vips, vips)"
+)
 
 
-class Opening(Generic[T, BlockingT]):
+@defers_ctrl_c
+class Opening(Handle, Generic[T, BlockingT]):
     """Enter it once: with ``async with`` under trio or asyncio, or with ``with`` for methods that block.
 
     However the block ends, the part is closed in good order, and the block's exception is passed on unchanged. If the part
     itself fails, an async block is cancelled, and the error is raised in its place. A blocking caller gets it at the end of
     the block.
+
+    Any thread or signal handler may call ``__exit__``, any number of times.
     """
 
     def __init__(
@@ -34,29 +54,71 @@ class Opening(Generic[T, BlockingT]):
     ) -> None:
         self._unopened = [part]
         self._blocking, self._closed = blocking, closed
+        self._loop: LoopThread | None = None
+        self._async: AbstractAsyncContextManager[T] | None = None
+        self._is_failure_raised = False
 
     def _take(self) -> AbstractAsyncContextManager[T]:
-        if not self._unopened:
-            raise RuntimeError("this context manager was entered before; call the function again to open another")
-        return self._unopened.pop()
+        if not hasattr(select, "epoll"):
+            raise NoTrioLoop(_PATCHED)
+        try:
+            return self._unopened.pop()
+        except IndexError:
+            raise RuntimeError("this context manager was entered before; call the function again to open another") from None
+
+    def _make_loop(self) -> LoopThread:
+        if not inspect.isbuiltin(threading.get_ident):  # a green thread would block all others while it waits in epoll
+            raise NoTrioLoop(_PATCHED)
+        self._loop = LoopThread(self._take())
+        # Nothing can protect the first step of __exit__ from an interrupt.
+        weakref.finalize(self, self._loop.stop).atexit = False
+        return self._loop
 
     async def __aenter__(self) -> T:
-        part = self._take()
-        self._async = kept_open(part) if trio.lowlevel.in_trio_task() else _from_asyncio(LoopThread(part), self._closed)
+        if trio.lowlevel.in_trio_task():
+            self._async = kept_open(self._take())
+        elif _in_asyncio_task():
+            self._async = _from_asyncio(self._make_loop(), self._closed)
+        else:
+            raise NoTrioLoop(_OTHER_LOOP)
         return await self._async.__aenter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._async.__aexit__(kind, error, trace)
+        entered, self._async = self._async, None
+        try:
+            if entered is not None:
+                await entered.__aexit__(kind, error, trace)
+        finally:
+            if self._loop is not None:  # an interrupt may have come before the generator has done this
+                self._loop.stop()
 
     def __enter__(self) -> BlockingT:
-        loop = LoopThread(self._take())
-        self._sync = _from_thread(loop)
-        return self._blocking(self._sync.__enter__(), Caller(loop, self._closed, blocks=True))
+        loop = self._make_loop()
+        try:
+            loop.start()
+            loop.opened.block()
+            if loop.part is None:
+                raise self._closed()  # unless __exit__ has a failure to raise in its place
+            return self._blocking(loop.part, Caller(loop, self._closed, blocks=True))
+        except BaseException:
+            self.__exit__(None, None, None)
+            raise
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._sync.__exit__(kind, error, trace)
+        if self._async is not None:
+            raise RuntimeError("this context manager was entered with 'async with'; cancel that task to close it")
+        if self._loop is None:
+            return
+        try:
+            self._loop.close()
+        except BaseException:
+            self._loop.close()  # the goodbye has deadlines of its own, and only a second interrupt cuts it short
+            raise
+        if self._loop.failure is not None and not self._is_failure_raised:
+            self._is_failure_raised = True
+            _raise_failure(self._loop)
 
 
 def for_any_caller(
@@ -87,16 +149,13 @@ class _AsyncioProxy(Proxy):
         return type(self._target)
 
 
-@contextmanager
-def _from_thread(loop: LoopThread) -> Iterator[Any]:
+def _in_asyncio_task() -> bool:
+    import asyncio  # noqa: PLC0415 - slow to import, and already there under asyncio
+
     try:
-        loop.start()
-        if (opened := loop.opened.result()) is not None:
-            yield opened
-    finally:
-        loop.stop()
-        loop.join()
-        _raise_failure(loop)
+        return asyncio.current_task() is not None  # Twisted can run a coroutine on asyncio's loop, but without a task
+    except RuntimeError:
+        return False
 
 
 @asynccontextmanager
@@ -105,37 +164,32 @@ async def _from_asyncio(loop: LoopThread, closed: Callable[[], Exception]) -> As
 
     task = asyncio.current_task()
     assert task is not None
-    ended = asyncio.wrap_future(loop.ended)
     is_inside = is_interrupted = False
 
-    def interrupt(_: object) -> None:
+    def interrupt() -> None:
         nonlocal is_interrupted
-        is_interrupted = is_inside and task.cancel()  # as asyncio.TaskGroup does when one of its tasks fails
+        if is_inside and loop.failure is not None:
+            is_interrupted = task.cancel()  # as asyncio.TaskGroup does when one of its tasks fails
 
-    def wake_up() -> None:
-        # Python handles a signal only when the main thread runs, and asyncio.run sets no wake-up descriptor. An idle loop
-        # would therefore sleep through a Ctrl-C that reaches one of our threads, or arrives as the loop hands them the GIL.
-        if not ended.done():
-            task.get_loop().call_later(_SIGNAL_DELAY_SECONDS, wake_up)
-
-    wake_up()
-    ended.add_done_callback(interrupt)
+    loop.ended.then(interrupt)
     try:
         loop.start()
-        await asyncio.wait([asyncio.wrap_future(loop.opened)])  # unlike a plain await, this cancels no future
-        if not loop.ended.done():
-            is_inside = True
-            yield _AsyncioProxy(loop.opened.result(), Caller(loop, closed, blocks=False))
+        _keep_awake(loop, task.get_loop())
+        await loop.opened.wait()
+        if loop.ended.is_set:
+            raise closed()  # unless there is a failure to raise in its place
+        is_inside = True
+        yield _AsyncioProxy(loop.part, Caller(loop, closed, blocks=False))
     finally:
         is_inside, cancellation = False, None
         loop.stop()
-        while loop.is_running and not ended.done() and task.get_loop().is_running():
+        while loop.is_running and task.get_loop().is_running():
             try:
-                await asyncio.wait([ended])
+                await loop.ended.wait()
             except asyncio.CancelledError as again:  # the goodbye has deadlines of its own, and is not cut short
                 cancellation = again
-        if ended.done():
-            loop.join()
+        if loop.ended.is_set:
+            loop.close()
         if is_interrupted:
             task.uncancel()
         _raise_failure(loop)
@@ -143,6 +197,13 @@ async def _from_asyncio(loop: LoopThread, closed: Callable[[], Exception]) -> As
             raise cancellation
 
 
+def _keep_awake(loop: LoopThread, caller: AbstractEventLoop) -> None:
+    # Python handles a signal only when the main thread runs, and asyncio.run sets no wake-up descriptor. An idle loop would
+    # therefore sleep through a Ctrl-C that reaches one of our threads, or arrives as the loop hands them the GIL.
+    if not loop.ended.is_set:
+        caller.call_later(SIGNAL_DELAY_SECONDS, _keep_awake, loop, caller)
+
+
 def _raise_failure(loop: LoopThread) -> None:
-    if loop.ended.done() and (failure := loop.ended.result()) is not None:
-        raise failure from failure.__cause__
+    if loop.failure is not None:
+        raise loop.failure from loop.failure.__cause__

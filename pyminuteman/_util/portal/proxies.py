@@ -7,7 +7,10 @@ async iterator gives a :class:`Stream`.
 from __future__ import annotations
 
 import inspect
+import math
 import queue
+import time
+import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, ValuesView
 from contextlib import contextmanager
@@ -16,7 +19,8 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, S
 
 import trio
 
-from pyminuteman._util.home_process import HomeProcess
+from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.portal.handles import Handle
 from pyminuteman._util.portal.loop import LoopEnded, LoopThread
 
 T = TypeVar("T")
@@ -32,12 +36,11 @@ class Caller:
     def __init__(self, loop: LoopThread, closed: Callable[[], Exception], *, blocks: bool) -> None:
         self.loop: Final = loop
         self.blocks: Final = blocks
-        self.home: Final = HomeProcess()
         self._closed = closed
         self._error = type(closed())
 
     def must_be_home(self) -> None:
-        self.home.check(self._error)
+        self.loop.home.check(self._error)
 
     def call(self, function: Callable[[], T]) -> T:
         self.must_be_home()
@@ -45,29 +48,24 @@ class Caller:
 
     def block(self, function: Callable[[], Awaitable[T]]) -> T:
         self.must_be_home()
-        future = self.loop.submit(function)
-        try:
-            return future.result()
-        finally:
-            future.cancel()  # after Ctrl-C
+        if self.loop.is_own_thread:
+            raise self._error("a source or a log handler cannot wait for the node that runs it; use another thread")
+        return self.loop.block(function)
 
     async def wait(self, function: Callable[[], Awaitable[T]]) -> T:
-        import asyncio  # noqa: PLC0415 - slow to import, and already there if this is called
-
         self.must_be_home()
-        return await asyncio.wrap_future(self.loop.submit(function))
+        return await self.loop.wait(function)
 
     @contextmanager
-    def explaining(self, closed: Callable[[], Exception] | None = None) -> Iterator[None]:
+    def explaining(self) -> Iterator[None]:
         """Replace :class:`LoopEnded` with the error that users know."""
         try:
             yield
         except LoopEnded:
-            error = (closed or self._closed)()
-            raise error from (self.loop.ended.result() if self.loop.ended.done() else None)
+            raise self._closed() from self.loop.failure
 
 
-class Proxy:
+class Proxy(Handle):
     """A stand-in for ``target``. Any thread may use it."""
 
     _target: Any
@@ -110,9 +108,13 @@ class Proxy:
         def bound(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Callable[[], Any]:
             return partial(method, *map(_copied, arguments), **{name: _copied(value) for name, value in keywords.items()})
 
-        def call(*arguments: Any, **keywords: Any) -> Any:
-            result = caller.call(bound(arguments, keywords))
+        def wrapping(function: Callable[[], Any]) -> Any:
+            result = function()
+            # In the loop's thread, so that the subscription of an interrupted call ends with its stream.
             return Stream(result, caller) if isinstance(result, AsyncIterator) else result
+
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            return caller.call(partial(wrapping, bound(arguments, keywords)))
 
         def block(*arguments: Any, **keywords: Any) -> Any:
             with caller.explaining():
@@ -142,12 +144,23 @@ class NothingToRead(queue.Empty, trio.WouldBlock):
     """The subscription has no item yet."""
 
 
+_ENDS: Final = (LoopEnded, StopAsyncIteration, trio.EndOfChannel, trio.ClosedResourceError)
+
+
+def _deadline(seconds: float | None) -> float:
+    if seconds is None:
+        return math.inf
+    check_kind("timeout_seconds", seconds, int | float, "a number of seconds, or None")
+    if not seconds >= 0:  # this refuses NaN too
+        raise ValueError(f"timeout_seconds: expected 0 or more, not {seconds!r}")
+    return time.monotonic() + seconds  # noqa: TID251 - the clock of the loop's thread
+
+
 class Stream(Proxy, Generic[T]):
-    """A subscription. Read it with ``for`` or ``async for``; a ``with`` block closes it.
+    """A subscription of a blocking node or membership. Read it with ``for``; a ``with`` block closes it.
 
-    A loop over it ends when its node ends, or when any thread closes it.
-
-    A read that is cancelled loses nothing: the loop puts each item into ``_unread``, and the caller takes it from there.
+    A loop over it ends when its node ends, or when any thread or signal handler closes it. A read that is interrupted, is
+    cancelled or times out loses no item. Under asyncio, subscriptions are streams too, which you read with ``async for``.
     """
 
     dropped: int
@@ -155,44 +168,58 @@ class Stream(Proxy, Generic[T]):
     coalesced: int
     """Of a membership's notifications: those that were merged into later ones."""
     _unread: deque[T]
+    """The loop puts each item here, and not into the answer to a call, for which nobody may wait any more."""
     _turn: trio.Lock
 
     def __init__(self, target: AsyncIterator[T], caller: Caller) -> None:
         super().__init__(target, caller)
         vars(self).update(_unread=deque(), _turn=trio.Lock())
+        if hasattr(target, "close"):  # it would fill up for ever
+            weakref.finalize(self, caller.loop.soon, target.close).atexit = False
 
-    async def _fetch(self) -> None:
-        async with self._turn:
-            if not self._unread:
-                try:
+    async def _fetch(self, deadline: float) -> None:
+        with trio.move_on_at(deadline):
+            async with self._turn:
+                if not self._unread:
                     self._unread.append(await anext(self._target))
-                except trio.ClosedResourceError:
-                    raise StopAsyncIteration from None
-
-    def _take(self) -> list[T]:
-        self._caller.must_be_home()
+                return
         try:
-            return [self._unread.popleft()]
-        except IndexError:
-            return []
+            self._fetch_nowait()  # a deadline that had passed already has kept it from looking
+        except trio.WouldBlock:
+            raise TimeoutError("nothing has arrived within timeout_seconds") from None
 
-    def _block(self, end: type[Exception]) -> T:
-        while not (taken := self._take()):
-            try:
-                with self._caller.explaining(StopAsyncIteration):
-                    self._caller.block(self._fetch)
-            except StopAsyncIteration:
-                raise end from None
-        return taken[0]
+    def _fetch_nowait(self) -> None:
+        if not self._unread:
+            self._unread.append(self._target.receive_nowait())
 
-    async def _wait(self, end: type[Exception]) -> T:
-        while not (taken := self._take()):
+    def _take(self) -> T:
+        """Raise IndexError if there is no item. A caller must return the item without another call."""
+        self._caller.must_be_home()
+        # Python runs signal handlers after each call, as of popleft(), which would lose the item. It runs none after unpacking.
+        (item,) = map(deque.popleft, [self._unread])
+        return item
+
+    def _block(self, end: type[Exception], deadline: float = math.inf) -> T:
+        while True:
             try:
-                with self._caller.explaining(StopAsyncIteration):
-                    await self._caller.wait(self._fetch)
-            except StopAsyncIteration:
+                return self._take()
+            except IndexError:
+                pass
+            try:
+                self._caller.block(partial(self._fetch, deadline))
+            except _ENDS:
                 raise end from None
-        return taken[0]
+
+    async def _wait(self, end: type[Exception], deadline: float = math.inf) -> T:
+        while True:
+            try:
+                return self._take()
+            except IndexError:
+                pass
+            try:
+                await self._caller.wait(partial(self._fetch, deadline))
+            except _ENDS:
+                raise end from None
 
     def __iter__(self) -> Self:
         return self
@@ -206,26 +233,42 @@ class Stream(Proxy, Generic[T]):
     async def __anext__(self) -> T:
         return await self._wait(StopAsyncIteration)
 
-    def receive(self) -> T:
-        """Wait for the next item, or raise ``EOFError`` at the end. Under asyncio, await the result."""
-        return self._block(SubscriptionEnded) if self._caller.blocks else self._wait(SubscriptionEnded)  # type: ignore[return-value]
+    def receive(self, *, timeout_seconds: float | None = None) -> T:
+        """Wait for the next item. Under asyncio, await the result.
+
+        Raises:
+            TimeoutError: No item has come within ``timeout_seconds``. None waits for ever.
+            EOFError: The stream was closed, or its node has ended.
+        """
+        deadline = _deadline(timeout_seconds)
+        if self._caller.blocks:
+            return self._block(SubscriptionEnded, deadline)
+        return self._wait(SubscriptionEnded, deadline)  # type: ignore[return-value]
 
     def receive_nowait(self) -> T:
         """Return the next item, or raise ``queue.Empty`` if there is none yet, and ``EOFError`` at the end."""
-        try:
-            return self._caller.call(lambda: (self._take() or [self._target.receive_nowait()])[0])
-        except trio.WouldBlock:
-            raise NothingToRead from None
-        except (trio.EndOfChannel, trio.ClosedResourceError):
-            raise SubscriptionEnded from None
+        while True:
+            try:
+                return self._take()
+            except IndexError:
+                pass
+            try:
+                self._caller.call(self._fetch_nowait)
+            except trio.WouldBlock:
+                raise NothingToRead from None
+            except _ENDS:
+                raise SubscriptionEnded from None
 
     def __len__(self) -> int:
         return self._caller.call(lambda: len(self._unread) + len(self._target))
 
     def close(self) -> None:
         """Unsubscribe."""
-        if self._caller.home.is_current:  # a forked child may leave its parent's blocks on its way out
-            self._caller.call(self._target.close)
+        if self._caller.loop.home.is_current:  # a forked child may leave its parent's blocks on its way out
+            self._caller.call(self._close)
+
+    def _close(self) -> None:
+        self._target.close()
         self._unread.clear()
 
     def __enter__(self) -> Self:
