@@ -108,7 +108,7 @@ class ConsulDouble:
             },
             "Checks": [
                 {"Node": node, "CheckID": "serfHealth", "Status": "passing", "ServiceID": ""},
-                {"Node": node, "CheckID": f"service:{at}", "Status": status, "ServiceID": at},
+                {"Node": node, "CheckID": f"service:{at}", "Status": status, "ServiceID": at, "Output": status},
             ],
         }
         if weights is not None:

@@ -160,10 +160,10 @@ async def test_every_query_has_the_datacenter_and_the_consistency(tmp_path: Path
 
 
 @pytest.mark.parametrize("keep_critical", [False, True])
-@pytest.mark.parametrize("check", ["service:web", "_node_maintenance", "serfHealth"])
+@pytest.mark.parametrize(("check", "kind"), [("service:web", "ttl"), ("_node_maintenance", ""), ("serfHealth", "")])
 @on_virtual_clock
 async def test_a_node_takes_critical_instances_out_unless_only_their_agents_are_silent(
-    tmp_path: Path, check: str, keep_critical: bool
+    tmp_path: Path, check: str, kind: str, keep_critical: bool
 ) -> None:
     consul = ConsulDouble()
     *failing, _ = [consul.register("web", f"10.0.0.{host}", 80, tags=WEB) for host in (11, 12, 13)]
@@ -173,7 +173,7 @@ async def test_a_node_takes_critical_instances_out_unless_only_their_agents_are_
         )
         await trio.sleep(5)
         for instance in failing:
-            consul._rows["web"][instance]["Checks"] = [{"CheckID": check, "Status": "critical"}]
+            consul._rows["web"][instance]["Checks"] = [{"CheckID": check, "Type": kind, "Status": "critical"}]
         consul.stir()
         for seconds in (2, 35):
             await trio.sleep(seconds)
@@ -181,8 +181,9 @@ async def test_a_node_takes_critical_instances_out_unless_only_their_agents_are_
             assert used == ({11, 12, 13} if check == "serfHealth" else {13})
 
 
+@pytest.mark.parametrize("kind", ["http", "script", ""])
 @on_virtual_clock
-async def test_checks_that_have_not_run_since_their_agents_restart_do_not_empty_a_vip(tmp_path: Path) -> None:
+async def test_checks_that_have_not_run_since_their_agents_restart_do_not_empty_a_vip(tmp_path: Path, kind: str) -> None:
     consul = ConsulDouble()
     instances = [consul.register("web", f"10.0.0.{host}", 80, tags=WEB) for host in (11, 12, 13)]
     async with serving(consul._answer, tmp_path) as server, open_cluster() as cluster:
@@ -190,7 +191,7 @@ async def test_checks_that_have_not_run_since_their_agents_restart_do_not_empty_
         await trio.sleep(5)
         for output, used in (("", 3), ("connection refused", 0)):
             for instance in instances:
-                consul._rows["web"][instance]["Checks"] = [{"Type": "http", "Status": "critical", "Output": output}]
+                consul._rows["web"][instance]["Checks"] = [{"Type": kind, "Status": "critical", "Output": output}]
             consul.stir()
             await trio.sleep(2)
             assert sum(node.kernel.weights().values()) == used
@@ -205,7 +206,9 @@ async def test_a_halted_instance_stays_only_if_critical_ones_are_kept(tmp_path: 
         source = ConsulSource("http://consul.invalid", ConsulOptions(keep_critical=keep_critical), server.http)
         source.lists_halted = True
         async with collecting(source) as states:
-            await trio.sleep(31)
+            await trio.sleep(20)
+            assert weights(states[-1]) == {ONE: 0}, "a node that has just started may not have applied it yet"
+            await trio.sleep(11)
             assert (weights(states[0]), weights(states[-1])) == ({ONE: 0}, left)
 
 
@@ -219,9 +222,9 @@ async def test_a_change_elsewhere_costs_one_reading_and_abandons_no_query(tmp_pa
 
 
 @on_virtual_clock
-async def test_a_short_drain_of_critical_instances_begins_soon(tmp_path: Path) -> None:
+async def test_the_drain_of_critical_instances_begins_soon_and_is_not_held_back(tmp_path: Path) -> None:
     consul = ConsulDouble()
-    *failing, _ = [consul.register("web", f"10.0.0.{host}", 80, tags=(*WEB, "minuteman.drain=1")) for host in (11, 12, 13)]
+    *failing, _ = [consul.register("web", f"10.0.0.{host}", 80, tags=WEB) for host in (11, 12, 13)]
     async with serving(consul._answer, tmp_path) as server, open_cluster() as cluster:
         node = await cluster.start(ConsulSource("http://consul.invalid", http=server.http))
         await trio.sleep(5)

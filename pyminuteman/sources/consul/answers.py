@@ -22,8 +22,8 @@ _INDEX_MAX: Final = 2**64 - 1
 _SIDECAR: Final = "connect-proxy"
 _AGENT_CHECK: Final = "serfHealth"
 """It fails when an agent is silent, which proves nothing about the services on its node."""
-_CHECKS_WITH_OUTPUT: Final = ("http", "tcp", "udp", "grpc", "h2ping")
-"""These types always say why they have failed, unlike scripts and TTLs."""
+_MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance:")
+"""How the ids of those checks begin (``NodeMaint`` and ``ServiceMaintPrefix`` in agent/structs/catalog.go)."""
 _ORDER: Final = {"passing": 0, "warning": 1, "critical": 2}
 
 
@@ -147,10 +147,12 @@ def read_halted(answer: object) -> frozenset[str]:
 def _is_evidence(check: Mapping[str, object]) -> bool:
     if check.get("CheckID") == _AGENT_CHECK:
         return False
-    if check.get("Type") in _CHECKS_WITH_OUTPUT:
-        # After an agent's restart, each check is critical until its first run ("Initial Health Check Status").
-        return bool(check.get("Output"))
-    return True
+    if str(check.get("CheckID")).startswith(_MAINTENANCE):
+        return True
+    if check.get("Type") == "ttl":
+        return True  # the agent saves its state, and a service need not say why it fails
+    # After an agent's restart, each other check is critical until its first run ("Initial Health Check Status").
+    return bool(check.get("Output"))
 
 
 @dataclass(frozen=True, slots=True)
