@@ -189,3 +189,49 @@ async def test_a_reader_that_publishes_nothing_is_not_named():
         await other.runner.store.change_own({"unread/other": b"1 shared"})
         await trio.sleep(1)
         assert await named(healthy) == []
+
+
+@asynccontextmanager
+async def dead_agent(before, disks=None, kind="consul:"):
+    """The second node, whose host is number 2, cannot read. The first reads what a test pushes."""
+    async with readers(2, disks) as (cluster, (healthy, blind)):
+        for node in (healthy, blind):
+            node.source.name = kind
+            node.source.push([vip(WEB, *before), vip(API, 31, 32, 33)])
+        await trio.sleep(5)
+        blind.source.fail()
+        yield cluster, healthy, blind
+
+
+@pytest.mark.parametrize(
+    ("kind", "before", "newer", "used"),
+    [
+        pytest.param("consul:", [2], [], [2], id="its only server"),
+        pytest.param("consul:", [2, 21, 22], [22], [2, 22], id="another host's is removed"),
+        pytest.param("consul:", [2, 21], [22], [2, 22], id="another host's is replaced"),
+        pytest.param("consul:", [2], [21], [21], id="a failover"),
+        pytest.param("etcd:", [2, 21], [21], [21], id="a registry without agents"),
+    ],
+)
+@on_virtual_clock
+async def test_a_host_whose_agent_is_dead_keeps_its_own_servers_unless_they_are_replaced(kind, before, newer, used):
+    async with dead_agent(before, kind=kind) as (_, healthy, blind):
+        healthy.source.push([vip(WEB, *newer), vip(API, 31, 32, 33)])
+        await trio.sleep(20)
+        await all_have([healthy, blind], dict.fromkeys(used, 1))
+
+
+@on_virtual_clock
+async def test_it_also_keeps_them_across_its_own_restart(tmp_path):
+    async with dead_agent([2, 21, 22], tmp_path) as (cluster, healthy, stopped):
+        healthy.source.push([vip(WEB, 21, 22), vip(API, 31, 32, 33)])
+        await trio.sleep(20)
+        await stopped.stop()
+        blind = Node(2, Rig(), Registry())
+        blind.source.name = "consul:"
+        blind.source.fail()
+        await cluster.boot(blind)
+        await trio.sleep(15)
+        healthy.source.push([vip(WEB, 22), vip(API, 31, 32, 33)])
+        await trio.sleep(15)
+        await all_have([healthy, blind], {2: 1, 22: 1})

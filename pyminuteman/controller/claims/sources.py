@@ -237,6 +237,7 @@ class Sources:
                 runner.gives_orders,
                 runner.is_file,
                 runner.is_unread,
+                has_agent=runner.source.name.startswith("consul:"),
             )
             for runner in self.runners
         ]

@@ -8,6 +8,8 @@ same one only by having had the same reading.
 3. Until it reads the registry again, the first node then claims only what the others still claim. It must not withdraw that
    too, because a node makes a source's checks only for its own claims.
 4. If the others claim nothing, their reading may be a fault, so it changes nothing.
+5. A dead Consul agent also hides its host's backends from the others, so that host keeps them. It yields them only where they
+   were a VIP's only ones and the others now list different ones, as after a database's failover.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from pyminuteman.controller.claims.own import SourceSnapshot, Summary
 from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 UNREAD: Final = "unread/"
 SUPERSEDED: Final = "superseded/"
@@ -51,7 +53,7 @@ class Yielding:
         """A value that changes when this node has to publish again."""
         return list(map(self._newer, self._unread)), [self._store.get_all(UNREAD + name) for name in self._present]
 
-    def effective(self, sources: Sequence[SourceSnapshot]) -> list[SourceSnapshot]:
+    def effective(self, sources: Sequence[SourceSnapshot], own_addresses: Container[str]) -> list[SourceSnapshot]:
         """The sources without what they yield. Call :meth:`follow` with the result of describing them."""
         yielded: dict[str, list[Claim]] = {}
         for source in sources:
@@ -60,7 +62,23 @@ class Yielding:
             if newer := self._newer(source.name) or self._yielded.get(source.name):
                 yielded[source.name] = newer
         self._yielded = yielded
-        return [_narrowed(source, yielded[source.name]) if source.name in yielded else source for source in sources]
+        return [self._narrowed(source, own_addresses) if source.name in yielded else source for source in sources]
+
+    def _narrowed(self, source: SourceSnapshot, own_addresses: Container[str]) -> SourceSnapshot:
+        """A source with only the backends that it need not yield."""
+        newer: dict[VIPKey, list[Claim]] = {}
+        for claim in self._yielded[source.name]:
+            newer.setdefault(claim.vip.key, []).append(claim)
+        hidden = own_addresses if source.has_agent else ()
+        if source.state is not None:
+            vips = (_narrowed_vip(Claim(vip), newer.get(vip.key, ()), hidden) for vip in source.state.vips)
+            return source._replace(state=SourceState(tuple(vip for vip in vips if vip.backends)))
+        kept: list[Claim] = []
+        for claim in self._claims.claims_by(self._store.me, source.name):
+            others = newer.get(claim.vip.key, ())
+            if _hidden_backends(claim.vip, others, hidden):  # after a restart it knows no checks, so only rule 5 keeps a VIP
+                kept.append(replace(claim, vip=_narrowed_vip(claim, others, hidden)))
+        return source._replace(state=SourceState(()), kept=kept)
 
     def _newer(self, name: str) -> list[Claim]:
         """The claims that this source has to yield to now."""
@@ -139,23 +157,35 @@ class Yielding:
                 yield name, entry.owner
 
 
-def _narrowed(source: SourceSnapshot, newer: Iterable[Claim]) -> SourceSnapshot:
-    """A source with only the VIPs and backends that the newer claims describe in the same way."""
-    by_key: dict[VIPKey, list[Claim]] = {}
+def _narrowed_vip(old: Claim, newer: Sequence[Claim], hidden: Container[str]) -> VIP:
+    """A VIP with only the backends that the newer claims describe in the same way, or cannot see."""
+    vip = old.vip
+    confirmed = set(map(_role, _hidden_backends(vip, newer, hidden)))
     for claim in newer:
-        by_key.setdefault(claim.vip.key, []).append(claim)
-    vips: list[VIP] = []
-    for vip in () if source.state is None else source.state.vips:
-        confirmed: set[object] = set()
-        for claim in by_key.get(vip.key, ()):
-            if _terms(claim) == _terms(Claim(vip)):
-                confirmed.update(map(_role, claim.vip.backends))
-        backends = [backend for backend in vip.backends if _role(backend) in confirmed]
-        if not backends:
-            continue
-        # The same object is not encoded again.
-        vips.append(vip if len(backends) == len(vip.backends) else vip.with_backends(backends))
-    return source._replace(state=SourceState(tuple(vips)))
+        if _terms(claim) == _terms(old):
+            confirmed.update(map(_role, claim.vip.backends))
+    backends = [backend for backend in vip.backends if _role(backend) in confirmed]
+    if len(backends) == len(vip.backends):
+        return vip  # the same object is not encoded again
+    return vip.with_backends(backends)
+
+
+def _hidden_backends(vip: VIP, newer: Iterable[Claim], hidden: Container[str]) -> list[Backend]:
+    """The backends that rule 5 keeps, of those at the ``hidden`` addresses."""
+    own = [backend for backend in vip.backends if backend.agent in hidden or backend.address in hidden]
+    if not own:
+        return []
+    keys = {backend.key for backend in own}
+    listed = set[BackendKey]().union(*(_in_use(claim.vip) for claim in newer))
+    were_the_only_ones = _in_use(vip) <= keys
+    are_replaced = bool(listed) and listed.isdisjoint(keys)
+    if were_the_only_ones and are_replaced:
+        return []
+    return [backend for backend in own if backend.weight]
+
+
+def _in_use(vip: VIP) -> set[BackendKey]:
+    return {backend.key for backend in vip.backends if backend.weight and not backend.backup}
 
 
 def _terms(claim: Claim) -> object:
