@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from pyminuteman.addresses import format_endpoint
-from pyminuteman.health.checks import OUTPUT_MAX_BYTES, CheckFailed, ConnectionRefused, connected, failure_of
+from pyminuteman.health.checks import OUTPUT_MAX_BYTES, CheckFailed, ConnectionRefused, _TurnedAway, connected, failure_of
 from pyminuteman.health.refusals import note_refusal, note_reply, note_silence
 from pyminuteman.vips.health_check import DNS_TYPES
 
@@ -41,8 +41,10 @@ class StreamCheck:
             reply = b""
             while self.expect is not None and not (reply and self.expect in reply):
                 piece = await sock.recv(OUTPUT_MAX_BYTES)
+                if not piece and not reply:
+                    raise _TurnedAway(_lacks(self, self.expect))
                 if not piece or len(reply) > OUTPUT_MAX_BYTES:
-                    raise _lacks(self, self.expect)
+                    raise CheckFailed(_lacks(self, self.expect))
                 reply += piece
 
 
@@ -65,7 +67,7 @@ class DatagramCheck:
             if self.expect is None:
                 await self._wait_for_refusal(sock)
             elif self.expect not in await sock.recv(OUTPUT_MAX_BYTES):
-                raise _lacks(self, self.expect)
+                raise CheckFailed(_lacks(self, self.expect))
 
     async def _wait_for_refusal(self, sock: trio.socket.SocketType) -> None:
         sent_at = trio.current_time()
@@ -104,10 +106,11 @@ class DNSCheck:
         answered, flags, _, answers, _, _ = _HEADER.unpack_from(reply[len(length) :].ljust(_HEADER.size, b"\0"))
         place, code = format_endpoint(self.address, self.port), flags & _RCODE
         if answered != identity or not flags & _IS_RESPONSE:
-            raise CheckFailed(f"{place}: the reply is not a DNS answer to our query")
+            raise _TurnedAway(f"{place}: the reply is not a DNS answer to our query")
         if code or not (answers or flags & _IS_TRUNCATED):
             result = _RCODES.get(code, f"the error {code}") if code else "no record"
-            raise CheckFailed(f"{place}: answered the query for {self.name} {self.type} with {result}")
+            failure = _TurnedAway if result == "REFUSED" else CheckFailed  # "for policy reasons" (RFC 1035, 4.1.1)
+            raise failure(f"{place}: answered the query for {self.name} {self.type} with {result}")
 
 
 @asynccontextmanager
@@ -121,15 +124,15 @@ async def exchange(address: str, port: int, kind: socket.SocketKind, message: by
                 await trio.SocketStream(sock).send_all(message)
             yield sock
         except trio.BrokenResourceError:
-            raise CheckFailed(f"{format_endpoint(address, port)}: the connection broke") from None
+            raise _TurnedAway(f"{format_endpoint(address, port)}: the connection broke") from None
         except ConnectionResetError as error:  # the server had accepted it, so this is no refusal
-            raise CheckFailed(f"{format_endpoint(address, port)}: {error.strerror}") from None
+            raise _TurnedAway(f"{format_endpoint(address, port)}: {error.strerror}") from None
         except OSError as error:
             if kind == socket.SOCK_DGRAM and isinstance(error, ConnectionRefusedError):
                 note_refusal(address, port)
             raise failure_of(error, address, port) from None
 
 
-def _lacks(check: StreamCheck | DatagramCheck, expected: bytes) -> CheckFailed:
+def _lacks(check: StreamCheck | DatagramCheck, expected: bytes) -> str:
     text = f"the reply does not contain {repr(expected[:40])[1:]}" if expected else "the connection was closed without a reply"
-    return CheckFailed(f"{format_endpoint(check.address, check.port)}: {text}")
+    return f"{format_endpoint(check.address, check.port)}: {text}"

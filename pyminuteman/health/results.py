@@ -27,7 +27,7 @@ class Obstacle(StrEnum):
     UNREACHABLE = "unreachable"
     """The refusal is the network's, as for a missing route or neighbour."""
     TURNED_AWAY = "turned_away"
-    """The server did what servers do with a client whose address they do not allow: it answered 403, or hung up."""
+    """The server did what servers do with a client whose address they do not allow, such as answering 404 or hanging up."""
     HOST_FAULT = "host_fault"
     """This host could not make the check."""
     STALL = "stall"
