@@ -250,7 +250,7 @@ class EtcdClient:
         """Watch a prefix from a revision (1 or more). Yield the watch and its first message.
 
         The revision may be in the future. Deadlines apply only until the watch has started. After ``seconds``, etcd ends it
-        with an error.
+        with an error, which its metrics count as a failed call.
         """
         request = watch_request(prefix or b"\0", prefix_end(prefix), start_revision)
         terms = dict(_REQUIRE_LEADER)

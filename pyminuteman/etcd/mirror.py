@@ -6,8 +6,6 @@
 3. A cluster that is restored or rebuilt at the same URLs has the same id, and its revision may have caught up. So whenever a
    watch is reopened, a sample of the copy is compared with what etcd had at the copy's revision.
 4. A prefix that is larger than the sample is reread after an outage. Every prefix is reread every ``audit_seconds``.
-5. A script that fills a new etcd may repeat the whole sample, and a proxy may hide that outage. So etcd is asked to end each
-   watch of such a prefix at a set time. If it does, it has run all along. Any other end causes a full read.
 
 Errors go to the caller, which backs off and calls ``follow`` again; the copy is kept meanwhile.
 """
@@ -15,15 +13,14 @@ Errors go to the caller, which backs off and calls ``follow`` again; the copy is
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
 from random import Random
 from typing import Final, NoReturn
 
 import trio
 
-from pyminuteman.etcd.client import EtcdClient, Watch
+from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.etcd.contents import PrefixContents
-from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted, EtcdError, EtcdRefused, EtcdUnavailable
+from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted, EtcdError
 from pyminuteman.etcd.messages import Header, WatchAnswer, prefix_end
 
 KEYS_MAX: Final = 1_000_000
@@ -32,9 +29,6 @@ BYTES_MAX: Final = 512 << 20
 """Bytes of keys and values under one prefix."""
 _SAMPLE_KEYS: Final = 100
 """An idle mirror reads these once a minute, so they should be no more than some tens of kilobytes."""
-_WATCH_SHARE: Final = 0.8
-"""Of ``idle_seconds``. That makes 48 s by default, and proxies usually allow a silence of 50 s or 60 s."""
-_PUNCTUAL_SECONDS: Final = 1.0
 
 
 class PrefixMirror:
@@ -61,7 +55,7 @@ class PrefixMirror:
     ) -> None:
         """Start empty; ``random`` staggers the audits of different nodes.
 
-        ``is_refillable`` switches rule 5 on. Keys with leases do not need it, because a new etcd has other leases.
+        With ``is_refillable``, every broken watch counts as an outage, because a proxy may hide that etcd was replaced.
         """
         self.contents = PrefixContents()
         self.readings = self.watches = self.compactions = 0
@@ -98,9 +92,7 @@ class PrefixMirror:
                 raise
             except EtcdError:
                 is_outage = self.watches == watches  # a watch that opened may only have been cut by a proxy
-                if is_outage and len(self.contents) > _SAMPLE_KEYS:
-                    self._audit_at = 0.0
-                if self._sample_may_mislead():
+                if (is_outage or self._is_refillable) and len(self.contents) > _SAMPLE_KEYS:
                     self._audit_at = 0.0
                 raise
 
@@ -129,9 +121,7 @@ class PrefixMirror:
 
     async def _watch(self, notify: Callable[[set[bytes]], object], *, is_fresh: bool) -> None:
         """Follow one watch until it goes idle or a full read is due."""
-        seconds = self._idle_seconds * _WATCH_SHARE if self._sample_may_mislead() else inf
-        async with self._client.watch(self._prefix, self.contents.revision + 1, seconds=seconds) as (watch, first_message):
-            ends_at = trio.current_time() + seconds
+        async with self._client.watch(self._prefix, self.contents.revision + 1) as (watch, first_message):
             self.watches += 1
             if not is_fresh and not await self._can_resume(first_message.header):
                 self._audit_at = 0.0
@@ -144,24 +134,9 @@ class PrefixMirror:
                     notify(self.contents.follow(message.events, message.events[-1].revision))
                 elif not message.created:
                     self.contents.follow((), message.header.revision)
-                message = await self._receive(watch, ends_at)
-
-    async def _receive(self, watch: Watch, ends_at: float) -> WatchAnswer | None:
-        """The next message; None if the watch is idle, or its time is over."""
-        try:
-            with trio.move_on_after(self._idle_seconds):
-                return await watch.receive()
-        except (EtcdUnavailable, EtcdRefused):
-            if abs(trio.current_time() - ends_at) <= _PUNCTUAL_SECONDS:
-                return None
-            if trio.current_time() < ends_at:
-                raise
-        if self._sample_may_mislead():
-            self._audit_at = 0.0
-        return None
-
-    def _sample_may_mislead(self) -> bool:
-        return self._is_refillable and len(self.contents) > _SAMPLE_KEYS
+                message = None
+                with trio.move_on_after(self._idle_seconds):
+                    message = await watch.receive()
 
     async def _can_resume(self, header: Header) -> bool:
         """Whether etcd's history agrees with the copy in the number of keys, the first keys and the newest key."""

@@ -96,7 +96,6 @@ class EtcdSource:
                 most_keys=VIPS_MAX,
                 most_bytes=_BYTES_MAX,
                 idle_seconds=self._idle_seconds,
-                is_refillable=True,
             )
             async with feeding(_Run(self, client, mirror).run) as states:
                 yield states

@@ -8,16 +8,19 @@ from __future__ import annotations
 import json
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from random import Random
 
 import pytest
 import trio
 import trustme
 
 from pyminuteman.etcd.client import EtcdClient, EtcdCredentials
+from pyminuteman.etcd.errors import EtcdError
+from pyminuteman.etcd.mirror import PrefixMirror
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.sources.consul import audit
@@ -193,16 +196,34 @@ async def test_a_new_etcd_is_noticed_although_its_first_hundred_keys_are_the_sam
 
 @pytest.mark.parametrize("hide_outage", [Proxy.stall, Proxy.cut])
 @on_virtual_clock
-async def test_a_large_etcd_is_read_again_only_if_it_has_not_ended_the_watch_itself(hide_outage, tmp_path) -> None:
+async def test_a_hidden_refill_that_repeats_the_whole_sample_waits_for_the_audit(hide_outage, tmp_path) -> None:
     ports = list(range(8001, 8111))
     async with reading(Etcd(), tmp_path, ports) as read:
         await trio.sleep(130)
         counters = read.source.status.counters
         assert (counters["readings"], counters["watches"], counters["failures"]) == (1, 3, 0)
+        assert not any("grpc-timeout" in request.headers for request in read.requests), "etcd counts that end as a failure"
         ports[105] = 9001
         hide_outage(read.proxy)
         read.registry.fill(ports, VERSION)
-        await read.has(ports)
+        await read.has(ports, 40 * 60)
+
+
+@on_virtual_clock
+async def test_a_refillable_mirror_reads_everything_after_any_broken_watch(tmp_path) -> None:
+    async def follow() -> None:
+        while True:
+            with suppress(EtcdError):
+                await mirror.follow(lambda _: None)
+
+    async with reading(Etcd(), tmp_path, list(range(8001, 8111))) as read:
+        options = HttpOptions(unix_socket=tmp_path / "proxy.sock")
+        async with EtcdClient(["http://registry.invalid"], options) as client:
+            mirror = PrefixMirror(client, b"/vips/", Random(0), is_refillable=True)  # noqa: S311
+            async with running(follow):
+                await soon(lambda: mirror.watches)
+                read.proxy.cut()
+                await soon(lambda: mirror.readings == 2, 5)
 
 
 @on_virtual_clock
