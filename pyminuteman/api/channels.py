@@ -15,7 +15,7 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -292,7 +292,7 @@ class Channels:
             raise no_turn(self._timeout_seconds)
         return content
 
-    def lines(self, channel: Channel, path: str) -> Generator[bytes, None, None]:
+    def lines(self, channel: Channel, path: str) -> Iterator[bytes]:
         """The lines of an event stream. Its channel counts as one of these while it lasts."""
         try:
             self._open.add(channel)

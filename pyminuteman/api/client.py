@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 from urllib.parse import quote, urlencode
@@ -201,10 +201,10 @@ class DaemonClient:
 class _Events:
     """An event stream. It is no generator, which after an interrupt would end as if the daemon had shut down."""
 
-    def __init__(self, channel: Channel, lines: Generator[bytes, None, None], path: Path) -> None:
+    def __init__(self, channel: Channel, lines: Iterator[bytes], path: Path) -> None:
         self._channel, self._lines, self._path = channel, lines, path
         self._is_over = False
-        self._is_in_a_read = False
+        self._has_failed = False
 
     def __reduce__(self) -> NoReturn:
         raise stream_copied()
@@ -213,26 +213,24 @@ class _Events:
         return self
 
     def __next__(self) -> dict[str, Any]:
-        with self._channel.in_use:
-            if self._is_over:
-                raise StopIteration
-            if self._is_in_a_read:  # it may have taken an event that nobody got
-                raise DaemonUnreachable("an earlier read of this event stream did not finish; open a new one with since=")
-            self._is_in_a_read = True
-            try:
-                event = self._read()
-            except BaseException:
-                self._lines.close()
-                raise
-            self._is_in_a_read = False
-            return event
+        try:
+            with self._channel.in_use:
+                return self._next_event()
+        except BaseException:
+            self._has_failed = True  # it may have taken an event that nobody got, even as it gave the lock back
+            self._channel.close()
+            raise
 
     def close(self) -> None:
         """End the stream."""
         self._is_over = True
         self._channel.close()
 
-    def _read(self) -> dict[str, Any]:
+    def _next_event(self) -> dict[str, Any]:
+        if self._is_over:
+            raise StopIteration
+        if self._has_failed:
+            raise DaemonUnreachable("an earlier read of this event stream did not finish; open a new one with since=")
         kind = ""
         for line in self._lines:
             name, _, value = line.decode(errors="replace").rstrip("\r\n").partition(": ")

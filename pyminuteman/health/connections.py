@@ -92,6 +92,8 @@ class Connections(Generic[T]):
         self._descriptors_in_c = 0
         self._in_thread = in_thread
         self._seed = seed
+        self._owner: Any = None
+        """Frees ``_checks``. It exists first, so that no interrupt can leave the thread in C without an owner."""
         self._checks: Any = None
         self._descriptor = -1
         self._opened = trio.Event()
@@ -207,19 +209,20 @@ class Connections(Generic[T]):
         self._counts = self.counts()._replace(running=0, waiting=0)
         self._is_closed = True
         self._entries.clear()
-        checks, self._checks = self._checks, None  # first, because a signal handler may read at any moment
-        if checks is None:
-            return
-        if self._descriptor >= 0:  # an interrupt may have ended _open early
+        self._checks = None  # first, because a signal handler may read at any moment
+        if self._descriptor >= 0:
             trio.lowlevel.notify_closing(self._descriptor)
-        ffi.release(checks)
+            self._descriptor = -1
+        if self._owner is not None:
+            ffi.release(self._owner)
+            self._owner = None
 
     def _open(self) -> None:
-        out = ffi.new("struct pmm_checks **")
+        self._owner = out = ffi.gc(ffi.new("struct pmm_checks **"), _free)
         status = -EBADF if self._is_closed else lib.pmm_checks_new(out, self._in_thread, self._seed)
         if status:
             raise OSError(-status, os.strerror(-status))
-        self._checks = ffi.gc(out[0], lib.pmm_checks_free)
+        self._checks = out[0]
         self._descriptor = lib.pmm_checks_descriptor(self._checks)
         self._now = trio.lowlevel.current_clock().current_time
         self._opened.set()
@@ -247,6 +250,11 @@ class Connections(Generic[T]):
     def _offset(self) -> float:
         """What trio's clock is ahead of that of C."""
         return self._now() - monotonic()
+
+
+def _free(out: Any) -> None:
+    if out[0]:
+        lib.pmm_checks_free(out[0])
 
 
 def _for_c(routine: Routine | None) -> tuple[float, ...]:

@@ -108,7 +108,7 @@ def test_the_call_after_an_interrupt_is_right(kind: str, step: int, running: Run
             was_reached = interrupted_at(point, partial(CALLS[kind], client))
             in_another_thread(partial(client.undrain, node="two"))
             assert client.text("/healthz") == "ok\n"
-            assert running.double.done[-1][0] == "undrain"
+            assert next(change[0] for change in reversed(running.double.done) if change[0] != "push") == "undrain"
         return was_reached
 
     with new_client(running) as first:
@@ -152,7 +152,7 @@ def test_an_interrupted_stream_neither_skips_an_event_nor_seems_to_end(running: 
                 assert texts in (["first"], ["first", "second"])
         return was_reached
 
-    at_every_point(attempt, step=3)
+    at_every_point(attempt, step=2)
 
 
 @pytest.mark.parametrize("handler", ["interrupt", "call", "close"])
