@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
+from typing import TypeVar
 
 import trio
 
 from pyminuteman._util.home_process import HomeProcess
+from pyminuteman._util.locks import holding
 from pyminuteman.errors import NoTrioLoop
+
+T = TypeVar("T")
 
 
 class HomeLoop:
@@ -28,11 +33,11 @@ class HomeLoop:
     def why_inherited(self) -> str:
         return f"this {self._what} was opened before a fork, and works only in the parent process. Open one after the fork"
 
-    def lock(self) -> threading.RLock:
-        """The lock to hold, in a plain ``with`` and without an ``await``, while the object's state is read or changed."""
+    def locked(self, call: Callable[[], T]) -> T:
+        """Make a call that reads or changes the object's state, while no other thread does."""
         if not self._process.is_current:
             raise self._error(self.why_inherited)
-        return self._lock
+        return holding(self._lock, call)
 
     def check(self) -> None:
         """Raise unless the caller runs in the object's loop, as it must to change the object or to wait for it."""

@@ -2,7 +2,7 @@
 
 1. A call takes the idle channel for itself, and puts it back only after a whole answer. So no call sees the rest of another.
 2. Any thread may shut a socket down, which wakes its reader. Its descriptor is closed only while no other thread uses it.
-3. Locks are Python's own, and reentrant. They are taken by a plain ``with``, or by :func:`_holding` if the wait has a limit.
+3. Locks are Python's own, and reentrant. Only :func:`~pyminuteman._util.locks.holding` takes them.
 """
 
 from __future__ import annotations
@@ -15,14 +15,15 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import Any, BinaryIO, Final, Self, TypeVar, cast
+from typing import Any, BinaryIO, Final, NoReturn, Self, cast
 from weakref import WeakSet
 
+from pyminuteman._util.locks import holding
 from pyminuteman.api.client_errors import (
     DaemonError,
     DaemonUnreachable,
@@ -34,7 +35,6 @@ from pyminuteman.api.client_errors import (
     request_failed,
 )
 
-T = TypeVar("T")
 _MAX_BODY_BYTES: Final = 256 << 20
 _MAX_LINE_BYTES: Final = 1 << 20
 _EVENT_SILENCE_SECONDS: Final = 60.0
@@ -45,19 +45,6 @@ _MAX_REFUSAL_BYTES: Final = 65536
 def now() -> float:
     """Seconds of the clock that deadlines use."""
     return time.monotonic()  # noqa: TID251 - this is the driver
-
-
-def _holding(lock: threading.RLock, seconds: float, call: Callable[[], T]) -> T | None:
-    """Make a call with the lock held. Return None if the lock does not become free in time."""
-    try:
-        return call() if lock.acquire(timeout=seconds) else None
-    finally:
-        # An interrupt may have hidden the result of acquire, but the lock knows its owner. No signal handler can run before
-        # this release, as it could in suppress().
-        try:  # noqa: SIM105
-            lock.release()
-        except RuntimeError:
-            pass
 
 
 class _Receiver(io.RawIOBase):
@@ -95,6 +82,11 @@ class _LentReader:
         return getattr(self._reader, name)
 
 
+class _Response(http.client.HTTPResponse):
+    fp = None  # type: ignore[assignment]
+    """The finalizer reads this, even if ``__init__`` was interrupted."""
+
+
 class _UnixConnection(http.client.HTTPConnection):
     """Speaks HTTP on a socket that its channel owns."""
 
@@ -107,7 +99,7 @@ class _UnixConnection(http.client.HTTPConnection):
         """Leave the socket open. http.client calls this before the last response has been read."""
 
     def response_class(self, _sock: socket.socket, method: str) -> http.client.HTTPResponse:  # type: ignore[override]
-        return http.client.HTTPResponse(cast("socket.socket", _LentReader(self._reader)), method=method)
+        return _Response(cast("socket.socket", _LentReader(self._reader)), method=method)
 
 
 class Channel:
@@ -235,13 +227,15 @@ class Channel:
             raise ConnectionAbortedError
 
     def _disconnect(self) -> None:
-        with self._closing:
-            connection = self._connection
-            if connection is None:
-                return
-            with suppress(OSError):
-                connection.sock.shutdown(socket.SHUT_RDWR)
-            _holding(self.in_use, 0, self._close_descriptor)
+        holding(self._closing, self._shut_down)
+
+    def _shut_down(self) -> None:
+        connection = self._connection
+        if connection is None:
+            return
+        with suppress(OSError):
+            connection.sock.shutdown(socket.SHUT_RDWR)
+        holding(self.in_use, self._close_descriptor, 0, otherwise=lambda: None)
 
     def _close_descriptor(self) -> None:
         connection = self._connection
@@ -287,10 +281,10 @@ class Channels:
     def fetch(self, method: str, path: str, body: Mapping[str, Any] | None) -> bytes:
         """Wait for the calls of other threads, then send a request and read its answer."""
         deadline = now() + self._timeout_seconds
-        content = _holding(self._turn, self._timeout_seconds, lambda: self._fetch(method, path, body, deadline))
-        if content is None:
-            raise no_turn(self._timeout_seconds)
-        return content
+        return holding(self._turn, lambda: self._fetch(method, path, body, deadline), self._timeout_seconds, self._give_up)
+
+    def _give_up(self) -> NoReturn:
+        raise no_turn(self._timeout_seconds)
 
     def lines(self, channel: Channel, path: str) -> Iterator[bytes]:
         """The lines of an event stream. Its channel counts as one of these while it lasts."""
@@ -306,8 +300,7 @@ class Channels:
             channel = Channel(self._path, self._timeout_seconds)
         try:
             self._open.add(channel)
-            with channel.in_use:
-                content = channel.fetch(method, path, body, deadline)
+            content = holding(channel.in_use, lambda: channel.fetch(method, path, body, deadline))
         except BaseException:
             self._discard(channel)
             raise

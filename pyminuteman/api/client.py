@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 from urllib.parse import quote, urlencode
 
+from pyminuteman._util.locks import holding
 from pyminuteman.api.channels import Channel, Channels, now
 from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable, stream_copied, stream_ended, version_mismatch
 from pyminuteman.api.own_source import OwnSource
@@ -214,8 +215,7 @@ class _Events:
 
     def __next__(self) -> dict[str, Any]:
         try:
-            with self._channel.in_use:
-                return self._next_event()
+            return holding(self._channel.in_use, self._next_event)
         except BaseException:
             self._has_failed = True  # it may have taken an event that nobody got, even as it gave the lock back
             self._channel.close()

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from operator import itemgetter
 from random import Random
-from threading import RLock
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
 import trio
@@ -40,6 +39,7 @@ from pyminuteman.health.turns import Need, Turns, descriptor_budget, share
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
 K = TypeVar("K", bound=Hashable)
+T = TypeVar("T")
 
 _CONCURRENCY_MAX: Final = 10_000
 _NEWS_MAX: Final = 128
@@ -133,51 +133,51 @@ class Monitor(Generic[K]):
 
     def health(self, key: K) -> Health | None:
         """A backend's health; None if it is not checked."""
-        with self._lock():
+
+        def read() -> Health | None:
             if key in self._watched:
                 self._note_repeats(self._watched[key])
             return self._known.get(key)
 
+        return self._locked(read)
+
     def known(self) -> dict[K, Health]:
         """The current health of all checked backends."""
-        with self._lock():
-            self._note_repeats()
-            return self._known.copy()
+        self._locked(self._note_repeats)
+        return self._locked(self._known.copy)
 
     def as_last_heard(self, *, with_times_of_failures: bool = False) -> dict[K, Health]:
         """Internal. Like :meth:`known`, but the result of a check that goes on passing stays the same object, with old times.
 
         The times of a repeated failure may be old too, unless they are asked for, which is far slower.
         """
-        with self._lock():
-            if with_times_of_failures:
-                self._note_repeats()
-            return self._heard.copy()
+        if with_times_of_failures:
+            self._locked(self._note_repeats)
+        return self._locked(self._heard.copy)
 
     def start_substituting(self) -> None:
         """Internal. Take the checks back from the thread, because ``substitutes`` has become true."""
-        with self._lock():
-            for watched in list(self._connections):
-                self._connections.cancel(watched)
-                watched.due = self._clock.current_time()
-                self._schedule(watched)
-            self._hand_over()
+        self._change(self._take_back)
+
+    def _take_back(self) -> None:
+        for watched in list(self._connections):
+            self._connections.cancel(watched)
+            watched.due = self._clock.current_time()
+            self._schedule(watched)
+        self._hand_over()
 
     def effective_weight(self, key: K, weight: int) -> int:
         """The weight as configured, and 0 when the backend is unhealthy. One that is not checked keeps its weight."""
-        with self._lock():
-            watched = self._watched.get(key)
-            return 0 if watched is not None and not watched.health.healthy else weight
+        watched = self._locked(lambda: self._watched.get(key))
+        return 0 if watched is not None and not watched.health.healthy else weight
 
     def changes(self) -> Changes[K]:
         """Subscribe to backends becoming healthy or unhealthy, or being confirmed for the first time."""
-        with self._lock():
-            return Changes(self._readers)
+        return self._locked(lambda: Changes(self._readers))
 
     def metrics(self) -> dict[str, float]:
         """Gauges, and counters since the start (``_total``)."""
-        with self._lock():
-            return self._metrics()
+        return self._locked(self._metrics)
 
     def _metrics(self) -> dict[str, float]:
         in_c = self._connections.counts()
@@ -199,20 +199,22 @@ class Monitor(Generic[K]):
             **{f"{name}_total": count for name, count in counts.items()},
         }
 
-    def _lock(self) -> RLock:
-        lock = self._home.lock()
+    def _locked(self, call: Callable[[], T]) -> T:
         if self._has_stopped:
             raise MinutemanError(_STOPPED)
-        return lock
+        return self._home.locked(call)
 
     def _change(self, step: Callable[..., None], *arguments: object) -> None:
         """Take a step that changes several tables, or stop for good if it ends halfway."""
-        with self._lock():
+
+        def whole_or_stop() -> None:
             try:
                 step(*arguments)
             except BaseException:
                 self._stop()
                 raise
+
+        self._locked(whole_or_stop)
 
     def _stop(self) -> None:
         self._has_stopped = True
@@ -312,12 +314,10 @@ class Monitor(Generic[K]):
                 while True:
                     await self._connections.wait()
                     await trio.lowlevel.checkpoint_if_cancelled()  # the monitor may have stopped since this task was woken
-                    with self._home.lock():
-                        self._take_news()
+                    self._home.locked(self._take_news)
         finally:
             if not self._home.is_inherited:  # in a child, C has closed the descriptors already
-                with self._home.lock():
-                    self._connections.close()
+                self._home.locked(self._connections.close)
 
     def _take_news(self) -> None:
         for watched, news in self._connections.take(_NEWS_MAX):
@@ -339,9 +339,8 @@ class Monitor(Generic[K]):
                 while not self._has_stopped:
                     await self._runner.wait(self._due())
                     await trio.lowlevel.checkpoint_if_cancelled()
-                    with self._home.lock():
-                        self._start_waiting()
-                        self._start_due()
+                    self._home.locked(self._start_waiting)
+                    self._home.locked(self._start_due)
         finally:
             self._runner.close()
             if not self._has_stopped:
@@ -370,11 +369,13 @@ class Monitor(Generic[K]):
         self._runner.start(self._nursery, watched, check, target.policy.timeout_seconds)
 
     def _end(self, watched: TargetState[K], last: Attempt) -> None:
-        with self._home.lock():
+        def note() -> None:
             self._turns.release(watched)
             self._record(watched, last, self._clock.current_time())
             self._schedule(watched)
             self._hand_over()
+
+        self._home.locked(note)
 
     def _record(self, watched: TargetState[K], last: Attempt, now: float) -> None:
         state, passed = watched.hysteresis, last.result is Result.PASSED

@@ -147,28 +147,22 @@ class EtcdStore:
         self._must_be_open()
 
     def own(self) -> dict[str, bytes]:
-        with self._home.lock():
-            return dict(self._session.entries)
+        return self._home.locked(lambda: dict(self._session.entries))
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
-        with self._home.lock():
-            return self._index.get(owner, key)
+        return self._home.locked(lambda: self._index.get(owner, key))
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        with self._home.lock():
-            return self._index.get_all(key)
+        return self._home.locked(lambda: self._index.get_all(key))
 
     def entries(self, prefix: str = "") -> list[Entry]:
-        with self._home.lock():
-            return self._index.entries(prefix)
+        return self._home.locked(lambda: self._index.entries(prefix))
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        with self._home.lock():
-            return self._index.read(key)
+        return self._home.locked(lambda: self._index.read(key))
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
-        with self._home.lock():
-            return self._index.shared(prefix)
+        return self._home.locked(lambda: self._index.shared(prefix))
 
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[Changes]]:
@@ -177,24 +171,26 @@ class EtcdStore:
             yield watch
 
     def metrics(self) -> dict[str, int | float]:
+        return self._home.locked(self._metrics)
+
+    def _metrics(self) -> dict[str, int | float]:
         session, mirror = self._session, self._mirror
-        with self._home.lock():
-            return {
-                "store_entries": self._index.entries_count,
-                "store_own_entries": len(session.entries),
-                "store_shared_values": self._index.shared_count,
-                "store_invalid_total": self._index.invalid,
-                "store_watch_overflows_total": self._watches.overflows,
-                "store_etcd_reading_failures_total": self._reading_failures,
-                "store_etcd_readings_total": mirror.readings,
-                "store_etcd_watches_total": mirror.watches,
-                "store_etcd_compactions_total": mirror.compactions,
-                "store_etcd_failovers_total": self._client.failovers,
-                "store_etcd_writes_total": session.writes,
-                "store_etcd_write_failures_total": session.failures,
-                "store_etcd_conflicts_total": session.conflicts,
-                "store_etcd_leases_lost_total": session.losses,
-            }
+        return {
+            "store_entries": self._index.entries_count,
+            "store_own_entries": len(session.entries),
+            "store_shared_values": self._index.shared_count,
+            "store_invalid_total": self._index.invalid,
+            "store_watch_overflows_total": self._watches.overflows,
+            "store_etcd_reading_failures_total": self._reading_failures,
+            "store_etcd_readings_total": mirror.readings,
+            "store_etcd_watches_total": mirror.watches,
+            "store_etcd_compactions_total": mirror.compactions,
+            "store_etcd_failovers_total": self._client.failovers,
+            "store_etcd_writes_total": session.writes,
+            "store_etcd_write_failures_total": session.failures,
+            "store_etcd_conflicts_total": session.conflicts,
+            "store_etcd_leases_lost_total": session.losses,
+        }
 
     # Writes
 
@@ -289,16 +285,14 @@ class EtcdStore:
         for owner, entries in self._index.lapsing(changed, self._mirror.contents).items():
             self._lapses.add(Lapse(owner, (0, self._indexed_revision), entries), trio.current_time())
         self._indexed_revision = self._mirror.contents.revision
-        with self._home.lock():
-            own, shared = self._index.change(changed, self._mirror.contents)
+        own, shared = self._home.locked(lambda: self._index.change(changed, self._mirror.contents))
         self._reading_problem = ""
         self._is_complete = True
         self._ready.set()
         self._watches.put(own, shared)
 
     def _on_commit(self, events: Sequence[Event]) -> None:
-        with self._home.lock():
-            own, shared = self._index.change(self._mirror.contents.ahead(events), self._mirror.contents)
+        own, shared = self._home.locked(lambda: self._index.change(self._mirror.contents.ahead(events), self._mirror.contents))
         self._watches.put(own, shared)
 
 

@@ -18,6 +18,7 @@ import os
 import random
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -145,28 +146,22 @@ class GossipStore:
         self._must_be_open()
 
     def own(self) -> dict[str, bytes]:
-        with self._home.lock():
-            return self._replica.own()
+        return self._home.locked(self._replica.own)
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
-        with self._home.lock():
-            return self._replica.owners.get(owner, key)
+        return self._home.locked(lambda: self._replica.owners.get(owner, key))
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        with self._home.lock():
-            return self._replica.owners.get_all(key)
+        return self._home.locked(lambda: self._replica.owners.get_all(key))
 
     def entries(self, prefix: str = "") -> list[Entry]:
-        with self._home.lock():
-            return self._replica.owners.entries(prefix)
+        return self._home.locked(lambda: self._replica.owners.entries(prefix))
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        with self._home.lock():
-            return self._replica.read(key)
+        return self._home.locked(lambda: self._replica.read(key))
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
-        with self._home.lock():
-            return self._replica.shared.values(prefix)
+        return self._home.locked(lambda: self._replica.shared.values(prefix))
 
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[Changes]]:
@@ -175,16 +170,18 @@ class GossipStore:
             yield watch
 
     def metrics(self) -> dict[str, int | float]:
-        with self._home.lock():
-            return {
-                **self._replica.metrics(),
-                "store_packets_dropped_total": self._inbox.dropped,
-                "store_payloads_malformed_total": self._malformed,
-                "store_messages_unknown_total": self._unknown,
-                "store_internal_faults_total": self._faults,
-                "store_write_failures_total": self._write_failures,
-                "store_watch_overflows_total": self._watches.overflows,
-            }
+        return self._home.locked(self._metrics)
+
+    def _metrics(self) -> dict[str, int | float]:
+        return {
+            **self._replica.metrics(),
+            "store_packets_dropped_total": self._inbox.dropped,
+            "store_payloads_malformed_total": self._malformed,
+            "store_messages_unknown_total": self._unknown,
+            "store_internal_faults_total": self._faults,
+            "store_write_failures_total": self._write_failures,
+            "store_watch_overflows_total": self._watches.overflows,
+        }
 
     # Writes
 
@@ -199,8 +196,7 @@ class GossipStore:
     @trio.lowlevel.enable_ki_protection  # Ctrl-C then waits until the replica is whole again
     async def change_own(self, changes: Mapping[str, bytes | None]) -> None:
         self._must_be_open()
-        with self._home.lock():
-            outputs = self._replica.change_own(changes)
+        outputs = self._home.locked(lambda: self._replica.change_own(changes))
         await self._publish(outputs)
 
     @trio.lowlevel.enable_ki_protection
@@ -208,8 +204,7 @@ class GossipStore:
         check_kind("key", key, SharedKey, 'a SharedKey, such as SharedKey(Kind.COUNTER, "hits")')
         self._must_be_open()
         self._replica.wall_offset = self._clock.read()
-        with self._home.lock():
-            outputs = self._replica.update(key, operations, trio.current_time())
+        outputs = self._home.locked(lambda: self._replica.update(key, operations, trio.current_time()))
         value = self._replica.read(key)
         await self._publish(outputs)
         return value
@@ -252,8 +247,7 @@ class GossipStore:
                     nursery.start_soon(self._run_disk, self._database)
                 await self._perform(outputs)
                 async for notification in notifications:
-                    with self._home.lock():
-                        outputs = self._replica.on_membership(notification, trio.current_time())
+                    outputs = self._home.locked(partial(self._replica.on_membership, notification, trio.current_time()))
                     await self._perform(outputs)
 
     def end(self) -> None:
@@ -308,8 +302,7 @@ class GossipStore:
             return []
         if not is_unicast and isinstance(message, LogPart) and message.owner != sender:
             raise RemoteStoreError("a node may multicast only its own log")
-        with self._home.lock():
-            return self._replica.handle(message, sender, trio.current_time())
+        return self._home.locked(lambda: self._replica.handle(message, sender, trio.current_time()))
 
     async def _run_timers(self) -> None:
         while True:
@@ -318,15 +311,13 @@ class GossipStore:
             with trio.move_on_at(self._wake_at):
                 await self._sooner.wait()
             self._replica.wall_offset = self._clock.read()
-            with self._home.lock():
-                outputs = self._replica.wake(trio.current_time())
+            outputs = self._home.locked(lambda: self._replica.wake(trio.current_time()))
             await self._perform(outputs)
 
     async def _run_forgetting(self) -> None:
         while True:
             await trio.sleep(_FORGET_INTERVAL_SECONDS)
-            with self._home.lock():
-                self._replica.forget(self._membership.members().keys())
+            self._home.locked(lambda: self._replica.forget(self._membership.members().keys()))
 
     async def _run_disk(self, database: StoreDatabase) -> None:
         while True:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final
 
 import trio
@@ -12,6 +13,7 @@ import trio
 from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.event_loop import check_trio
 from pyminuteman._util.home_process import HomeProcess
+from pyminuteman._util.locks import holding
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, SourceStatus
 from pyminuteman.vips.model import VIP
 
@@ -57,20 +59,22 @@ class PushSource:
         self._check_process()
         if not isinstance(state, SourceState):
             state = state_of(state, self.name)
+        return holding(self._lock, partial(self._replace, state))
+
+    def _replace(self, state: SourceState) -> bool:
         here = trio.lowlevel.current_trio_token() if trio.lowlevel.in_trio_run() else None
-        with self._lock:
-            has_changed = state != self._last
-            self.status.counters["pushes"] += 1
-            self.status.counters["states"] += has_changed
-            if has_changed:
-                self._last = state
-            if here is not None and not self._readers:
-                self.status.good(trio.current_time())
-            for reader, loop in self._readers.items():
-                if loop is here:
-                    self._deliver(reader)
-                else:
-                    loop.run_sync_soon(self._deliver, reader)
+        has_changed = state != self._last
+        self.status.counters["pushes"] += 1
+        self.status.counters["states"] += has_changed
+        if has_changed:
+            self._last = state
+        if here is not None and not self._readers:
+            self.status.good(trio.current_time())
+        for reader, loop in self._readers.items():
+            if loop is here:
+                self._deliver(reader)
+            else:
+                loop.run_sync_soon(self._deliver, reader)
         return has_changed
 
     def _check_process(self) -> None:
