@@ -13,6 +13,7 @@ import signal
 import socket
 import subprocess
 import time
+import urllib.error
 import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
@@ -154,6 +155,9 @@ class EtcdMember:
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self._metrics_port}/health", timeout=1) as answer:
                 return bool(json.load(answer).get("health") == "true")
+        except urllib.error.HTTPError as error:
+            error.close()  # it is also the response
+            return False
         except (OSError, ValueError):
             return False
 
