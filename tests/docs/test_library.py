@@ -16,6 +16,12 @@ from tests.conftest import ROOT
 from tests.support.balanced_host import Server
 
 PAGES = [ROOT / "docs/library.md", ROOT / "docs/table.md", ROOT / "docs/membership.md", ROOT / "docs/library-parts.md"]
+CONNECT = """
+import socket
+with socket.create_connection(("203.0.113.1", 80), 10) as client:
+    client.sendall(b"GET / HTTP/1.0\\r\\n\\r\\n")
+    print(client.recv(15).decode())
+"""
 
 
 def run(code: str) -> str:
@@ -58,7 +64,10 @@ def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureReque
     assert len(blocks) == page.count("```python")
     outputs = []
     for block in blocks:
-        if "AsyncDaemonClient" not in block:  # tests/api/test_async_client.py runs it, where there is a daemon to ask
+        if "HostSetup" in block:  # its VIP works, with a backend on this host
+            assert run(block + CONNECT) == "HTTP/1.0 200 OK\n"
+            subprocess.run(["ipvsadm", "-C"], check=True)
+        elif "AsyncDaemonClient" not in block:  # tests/api/test_async_client.py runs it, where there is a daemon to ask
             outputs.append(run(block))
             if re.search(r"Scope\.networks|save_key_file", block):
                 run(block)  # a second run finds what the first has left
