@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from pyminuteman.host import tools
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter import nft_table
 from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine, VIPFirewall, choose
@@ -21,6 +22,7 @@ from pyminuteman.host.filter.step import FirewallStep
 from pyminuteman.host.filter.tool import Nft
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.journal import Journal
+from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import ServiceKey
 from tests.support import host_namespaces
 from tests.support.host_namespaces import Greeter, own_namespace
@@ -380,3 +382,35 @@ def test_a_saved_ruleset_loads_after_the_chain_of_an_earlier_release_is_replaced
     FirewallStep(Journal(), "nft", parts).apply()
     assert save_and_load() == 0
     assert nft.read(parts) == content
+
+
+def test_no_set_has_the_simple_type_that_crashes_an_older_nft() -> None:
+    commands = nft_table.install(Listed(all_but=frozenset()), Parts())
+    types = [command["add"]["set"]["type"] for command in commands if "set" in command.get("add", {})]
+    assert len(types) == 10
+    assert not [kind for kind in types if isinstance(kind, str)]
+
+
+@pytest.mark.parametrize(
+    ("script", "cause", "is_a_problem"),
+    [
+        ("kill -SEGV $$", "Segmentation fault", True),
+        ("echo 'Error: Could not process rule: Operation not supported' >&2; exit 1", "Operation not supported", False),
+    ],
+)
+def test_the_status_and_the_doctor_say_why_nft_is_not_used(script, cause, is_a_problem, tmp_path, monkeypatch) -> None:
+    if reason := IPTablesEngine().probe(PARTS):
+        pytest.skip(f"iptables does not work on this kernel: {reason}")
+    (tmp_path / "nft").write_text(f"#!/bin/sh\nulimit -c 0\n{script}\n")
+    (tmp_path / "nft").chmod(0o755)
+    monkeypatch.setattr(tools, "_SYSTEM_PATHS", f"{tmp_path}:{tools._SYSTEM_PATHS}")
+    step = FirewallStep(Journal(), "auto", PARTS)
+    step.apply()
+    setup = HostSetup(HostSettings())
+    setup._filter = step
+    (status,), finding = setup.shortcomings(), step.check()
+    for text, is_ok in ((status.reason, status.ok), (finding.what, finding.ok)):
+        assert f"iptables is used, because nft fails: {cause}" in text.replace("Could not process rule: ", "")
+        assert is_ok != is_a_problem
+    chosen = FirewallStep(Journal(), "iptables", PARTS)
+    assert chosen.check().severity is Severity.OK

@@ -93,7 +93,7 @@ def test_the_documented_steps_work(tmp_path_factory: pytest.TempPathFactory, req
     require_guest(request.config)
     directory = tmp_path_factory.mktemp("image")
     trust = f"--customize-hook=upload {AUTHORITIES} /etc/authorities.crt"  # an index of packages may be a local mirror
-    run(*online(), tool("mmdebstrap"), "--variant=apt", "--dpkgopt=force-unsafe-io", trust, "bookworm", directory / "base.tar")
+    run(*online(), tool("mmdebstrap"), "--variant=apt", "--dpkgopt=force-unsafe-io", trust, "trixie", directory / "base.tar")
     image = build(directory, directory / "base.tar")
     guest = [sys.executable, "-m", "pyminuteman.testing.kernel_guest", "--mem", "3G", "--timeout", "900"]
     run(*guest, "--rw", directory, "--rw", ROOT, "--", sys.executable, "-m", __name__, image)
@@ -130,6 +130,10 @@ def follow_the_page(image: str) -> None:
         engine.run("first", {"minuteman.name": "web"}, "-p", "80")
         engine.run("client", {}, "--dns", server, "--dns-search", zone, "--dns-opt", "ndots:1")
         wait_for("first")
+        assert "table inet minuteman {" in shell("nft list ruleset"), "this machine's nft may be older than the image's"
+        shell(
+            "docker exec minuteman nft 'add table inet host; add set inet host banned { type ipv4_addr; }'"
+        )  # as a new host does
         assert f"names: answered at {server}:53\n  web.{zone}\n" in shell(status)
 
         address = re.findall(r" at (\S+)", shell("docker exec minuteman minuteman backends"))[0]
@@ -138,6 +142,7 @@ def follow_the_page(image: str) -> None:
         shell(f"docker rm minuteman; {start}")
         engine.run("second", {"minuteman.name": "web"}, "-p", "80")
         wait_for("second")  # so the new container has taken the old one's service for its own
+        assert "iptables is used" not in shell(status)
 
         shell(f"{keep_down}; {leave}")
         assert shell(wait) == "6\n"

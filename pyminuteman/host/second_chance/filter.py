@@ -19,6 +19,7 @@ from pyminuteman.host.options import EngineName
 from pyminuteman.host.second_chance import rules
 from pyminuteman.host.second_chance.listener import Listener
 from pyminuteman.host.second_chance.rules import SLOTS, STEP
+from pyminuteman.host.tools import find
 
 _WHY: Final = (
     "without the second chance, connections that are sent to a dead backend fail until a health check takes that backend out"
@@ -81,6 +82,8 @@ class RetryFilter:
         """After a failure or an outside change, their port -1 makes each IP version that may have rules count as changed."""
         self._is_certain = True
         self._has_worked = False
+        self.fallback = ""
+        """What to say if iptables was chosen because an installed nft fails."""
         self._lock = threading.Lock()
 
     @property
@@ -110,6 +113,8 @@ class RetryFilter:
             except HostSetupError as error:
                 reasons.append(error.reason)
             else:
+                if tool is not self._tools[0] and isinstance(self._tools[0], _Nft) and find("nft") is not None:
+                    self.fallback = f"iptables is used, because {reasons[0]}"
                 self._tools, self._is_certain = [tool], True
                 self._has_worked = True
                 return
@@ -143,7 +148,10 @@ def check_second_chance(engine: EngineName, netns: str | None = None) -> Finding
             trial.set_to(frozenset())
     except HostSetupError as error:
         return Finding(identity, Severity.WARNING, f"connections get no second chance: {error.reason}", _WHY, error.hint)
-    return Finding(identity, Severity.OK, f"failing connections can get a second chance, through {trial.tool}", _WHY)
+    what = f"failing connections can get a second chance, through {trial.tool}"
+    if trial.fallback:
+        return Finding(identity, Severity.INFO, f"{what}; {trial.fallback}", _WHY)
+    return Finding(identity, Severity.OK, what, _WHY)
 
 
 def remove_abandoned(netns: str | None) -> None:
