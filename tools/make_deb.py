@@ -32,7 +32,9 @@ _COPIES: Final = {
     "share/fish": "usr/share/fish",
     "share/minuteman/systemd/sysusers.d": "usr/lib/sysusers.d",
     "share/minuteman/systemd/modules-load.d": "usr/lib/modules-load.d",
-    "share/minuteman/systemd/sysctl.d": "usr/lib/sysctl.d",
+    # The postinst links this into /usr/lib/sysctl.d. If dpkg itself adds or removes a file there, the triggers of Debian 13's
+    # systemd and procps apply the sysctls of all programs again. In /etc, dpkg would ask about an operator's file of that name.
+    "share/minuteman/systemd/sysctl.d": "usr/share/minuteman/sysctl.d",
     "share/minuteman/systemd/tmpfiles.d/minuteman.conf": "usr/lib/tmpfiles.d/minuteman.conf",
     "share/minuteman/systemd/minuteman.service": "lib/systemd/system/minuteman.service",
     "share/minuteman/systemd/minuteman@.service": "lib/systemd/system/minuteman@.service",
@@ -67,7 +69,29 @@ Description: load balancing without a load balancer
 """
 # A new Python finds nothing that it can use of what the old one compiled.
 _TRIGGERS: Final = "interest-noawait /usr/bin/python3\n"
-_POSTINST: Final = """#!/bin/sh
+# Releases before 0.9.0 have a file in /usr/lib/sysctl.d, and their postinst restarts systemd-sysctl and systemd-modules-load.
+# Neither that nor systemd's trigger restarts a masked unit. Both may run after our last script, so a transient unit removes the
+# mask. It waits for the lock that apt or dpkg holds until it ends (dpkg's frontend.txt).
+_MASK: Final = """
+mask_until_dpkg_ends() {
+    [ -d /run/systemd/system ] && [ ! -e "/run/systemd/system/$1" ] || return 0
+    systemd-run --quiet --collect --description="Keep $1 masked while minuteman is replaced" \\
+        --property="ExecStartPre=/bin/systemctl mask --runtime $1" \\
+        --property="ExecStopPost=/bin/systemctl unmask --runtime $1" \\
+        /usr/bin/python3 -I -c 'import fcntl; fcntl.lockf(open("/var/lib/dpkg/lock-frontend"), fcntl.LOCK_SH)' || true
+}
+"""
+_PREINST: Final = f"""#!/bin/sh
+set -e
+{_MASK}
+if [ "$1" = upgrade ] && dpkg --compare-versions "$2" lt 0.9.0~; then
+    # dpkg is about to remove the old release's file from that directory.
+    if dpkg-query --control-show systemd triggers 2>/dev/null | grep -q /usr/lib/sysctl.d; then
+        mask_until_dpkg_ends systemd-sysctl.service
+    fi
+fi
+"""
+_POSTINST: Final = r"""#!/bin/sh
 set -e
 if [ "$1" = configure ] || [ "$1" = triggered ]; then
     # The daemon may not write there, and would compile all of it at each start.
@@ -78,16 +102,27 @@ if [ "$1" = configure ]; then
     getent passwd minuteman >/dev/null ||
         useradd --system --user-group --comment pyminuteman --home-dir /var/lib/minuteman --shell /usr/sbin/nologin minuteman
     ! command -v systemd-tmpfiles >/dev/null || systemd-tmpfiles --create minuteman.conf
+    sysctls=/usr/share/minuteman/sysctl.d/50-minuteman.conf
+    mkdir -p /usr/lib/sysctl.d
+    ln -sf $sysctls /usr/lib/sysctl.d/
     if [ -d /run/systemd/system ]; then
         systemctl daemon-reload || true
-        systemctl try-restart systemd-modules-load.service systemd-sysctl.service || true
+        # Restarting their units would apply all programs' files, and one may switch off the forwarding that Docker needs.
+        # A bare name is looked up in /etc first. With --prefix, all files are read in their order, but only our keys are set.
+        /lib/systemd/systemd-modules-load minuteman.conf || true
+        /lib/systemd/systemd-sysctl $(sed -n 's/^\(net[^ ]*\) = .*/--prefix=\1/p' $sysctls) || true
         # An update: a restart finds the kernel's table as it was, and writes nothing.
         [ -z "$2" ] || systemctl try-restart minuteman.service || true
     fi
 fi
 """
-_PRERM: Final = """#!/bin/sh
+_PRERM: Final = f"""#!/bin/sh
 set -e
+{_MASK}
+if [ "$1" = upgrade ] && dpkg --compare-versions "$2" lt 0.9.0~; then
+    mask_until_dpkg_ends systemd-sysctl.service
+    mask_until_dpkg_ends systemd-modules-load.service
+fi
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
     systemctl disable --now minuteman.service || true
 fi
@@ -96,11 +131,12 @@ if [ "$1" = remove ]; then
     echo "minuteman: any IPVS services, VIP addresses, packet filter rules and sysctls that the daemon has left" \\
         "in the kernel stay in effect, and are no longer updated, until you reboot this host."
 fi
-find /usr/lib/minuteman -name __pycache__ -prune -exec rm -rf {} +
+find /usr/lib/minuteman -name __pycache__ -prune -exec rm -rf {{}} +
 """
 _POSTRM: Final = """#!/bin/sh
 set -e
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || true
+[ "$1" != remove ] || rm -f /usr/lib/sysctl.d/50-minuteman.conf
 # The state says who this node is and what it wrote into the kernel: it goes with a purge only. Configuration and keys stay.
 [ "$1" != purge ] || rm -rf /var/lib/minuteman
 """
@@ -223,7 +259,7 @@ def _control(root: Path, version: str, architecture: str) -> None:
     )
     (directory / "control").write_text(text, encoding="utf-8")
     (directory / "triggers").write_text(_TRIGGERS, encoding="ascii")
-    for name, script in (("postinst", _POSTINST), ("prerm", _PRERM), ("postrm", _POSTRM)):
+    for name, script in (("preinst", _PREINST), ("postinst", _POSTINST), ("prerm", _PRERM), ("postrm", _POSTRM)):
         (directory / name).write_text(script, encoding="ascii")
         (directory / name).chmod(0o755)
 
