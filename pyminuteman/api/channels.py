@@ -11,7 +11,6 @@ import http.client
 import io
 import json
 import os
-import select
 import socket
 import threading
 import time
@@ -195,12 +194,16 @@ class Channel:
         connection = self._connection
         if connection is None:
             return False
-        poll = select.poll()
-        try:
-            poll.register(connection.sock, select.POLLIN)
-        except ValueError:  # a signal handler has closed it
-            return True
-        return bool(poll.poll(0))
+        try:  # not select.poll, which eventlet removes
+            connection.sock.settimeout(0)
+            connection.sock.recv(1, socket.MSG_PEEK)
+        except BlockingIOError:
+            with suppress(OSError):  # a signal handler may have closed it, which the next step reports
+                connection.sock.settimeout(self._timeout_seconds)
+            return False
+        except OSError:
+            pass
+        return True
 
     def _exchange(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> http.client.HTTPResponse:
         connection = self._connected()

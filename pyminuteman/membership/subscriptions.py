@@ -14,7 +14,7 @@ from typing import Final, Self, TypeVar
 
 import trio
 
-from pyminuteman._util.portal.handles import Handle, HomeLoop, defers_ctrl_c
+from pyminuteman._util.portal.handles import Handle, WayToLoop, defers_ctrl_c
 from pyminuteman.membership.effects import (
     Conflict,
     Delivered,
@@ -50,7 +50,7 @@ class Inbox(Handle, trio.abc.ReceiveChannel[T_co]):
         self._items: deque[T_co] = deque()
         self._readers = trio.lowlevel.ParkingLot()
         self._forget = forget
-        self._home = HomeLoop()
+        self._home = WayToLoop()
         self._closed = self._forgotten = False
         self._ended = False
 

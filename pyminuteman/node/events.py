@@ -8,7 +8,7 @@ from typing import Self
 
 import trio
 
-from pyminuteman._util.portal.handles import Handle, HomeLoop, defers_ctrl_c
+from pyminuteman._util.portal.handles import Handle, WayToLoop, defers_ctrl_c
 from pyminuteman.api.schema import Event
 from pyminuteman.api.views import event_view, missed_view
 from pyminuteman.controller.event_log import EventLog
@@ -26,7 +26,7 @@ class EventStream(Handle):
         self._log, self._after, self._has_ended = log, after, has_ended
         self._unread: deque[Event] = deque()
         self._is_closed = self._was_awaited = False
-        self._home = HomeLoop()
+        self._home = WayToLoop()
 
     def __aiter__(self) -> Self:
         return self

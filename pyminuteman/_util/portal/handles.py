@@ -35,7 +35,7 @@ def defers_ctrl_c(kind: ClassT) -> ClassT:
     return kind
 
 
-class HomeLoop:
+class WayToLoop:
     """The trio loop that an object belongs to, for methods that other threads and signal handlers may call too."""
 
     def __init__(self) -> None:

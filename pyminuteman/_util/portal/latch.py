@@ -42,7 +42,9 @@ class Latch:
 
         event = asyncio.Event()
         self.then(event.set)
-        if not self.is_set:
+        if self.is_set:
+            await asyncio.sleep(0)  # or a loop of quick calls would starve the other tasks
+        else:
             await event.wait()
 
     def then(self, function: Callable[[], object]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import logging
 import math
 import os
@@ -17,6 +18,7 @@ from typing import Any, Final, Generic, TypeVar
 import trio
 
 from pyminuteman._util.home_process import HomeProcess
+from pyminuteman._util.locks import holding
 from pyminuteman._util.nurseries import open_background
 from pyminuteman._util.portal.latch import Latch
 
@@ -170,14 +172,17 @@ class LoopThread:
         self._thread = threading.Thread(target=self._main, name="pyminuteman", daemon=True)
 
     def start(self) -> None:
-        handled = sys.exception()
+        # Thread.start takes locks in Python code. An interrupt there can leave one taken, and on Python 3.14 no thread of
+        # the program would ever run again. This documented call is a single step, and no signal handler runs in its thread.
+        _thread.start_new_thread(self._start_thread, ())
+
+    def _start_thread(self) -> None:
         try:
             self._thread.start()
-        except RuntimeError as error:
-            if error.__context__ is None or error.__context__ is handled:
-                raise
-            # An interrupt has hit the Event in start(), which then releases its lock twice.
-            raise error.__context__ from None
+        except RuntimeError as error:  # the process may have no more threads
+            self.failure = error
+            self.ended.set()
+            self.opened.set()
 
     @property
     def is_own_thread(self) -> bool:
@@ -205,7 +210,7 @@ class LoopThread:
             return
         if self.is_running:
             self.ended.block()
-        if self.ended.is_set and self._is_reachable:
+        if self._has_begun and self.ended.is_set and self._is_reachable:
             self._thread.join(_JOIN_SECONDS)
 
     def call(self, function: Callable[[], T]) -> T:
@@ -217,8 +222,7 @@ class LoopThread:
             call.done.block()
             return call.result()
         self.ended.block()
-        with self._turn_after_end:
-            return function()
+        return holding(self._turn_after_end, function)
 
     def block(self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the loop. Calls begin in the order in which they were made.
