@@ -35,7 +35,7 @@ class Floating:
     def document(self) -> str:
         """The VIP at the address, for a node's file."""
         backend = f'{{ address = "{self._cluster.address(self._server_host)}", port = {PORT} }}'
-        return f'[[vip]]\nlisten = "tcp://{VIP[0]}:{VIP[1]}"\nbackend = [{backend}]\n'
+        return f'[[vip]]\nlisten = "tcp://{VIP[0]}:{VIP[1]}"\nscheduler = "wrr"\nbackend = [{backend}]\n'
 
     def prepare(self, tasks: Tasks) -> None:
         """Start the server, and let the nodes forward its replies."""

@@ -23,6 +23,7 @@ from pyminuteman.sources.file import FileSource, read_text_as
 from pyminuteman.sources.inotify import Changes
 from pyminuteman.vips.model import VIPKey
 from tests.sources.support import keys, reading, settled, write
+from tests.support.tools import needs_digit_limit
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 UNTIL_ONE = "no VIP is removed until the duplicate is gone"
@@ -117,8 +118,10 @@ async def test_of_two_files_that_claim_a_vip_the_first_by_name_counts_until_it_g
         (b"\n\xff\xfe", "line 2: this is not UTF-8 text"),
         (b"\0", "line 1: this is not text: it has a zero byte"),
         ("a = " + "[" * 50_000, "nested too deeply"),
-        ("x = " + "1" * 5_000, "Exceeds the limit"),
-        ("vip = " + "0x" + "f" * 5_000, "line 1 (vip): vip (too long to show) is not a list"),
+        pytest.param("x = " + "1" * 5_000, "Exceeds the limit", marks=needs_digit_limit),
+        pytest.param(
+            "vip = " + "0x" + "f" * 5_000, "line 1 (vip): vip (too long to show) is not a list", marks=needs_digit_limit
+        ),
         ("", "it is empty"),
         (" \n\t\n", "it is empty"),
     ],

@@ -8,6 +8,7 @@ from functools import partial
 from ipaddress import IPv6Address
 from pathlib import Path
 
+from tests.support.optional_modules import skip_if_missing
 from tests.support.tools import tool
 from tests.support.waiting import until
 
@@ -17,6 +18,8 @@ _RTF_LOCAL = 0x80000000  # linux/ipv6_route.h
 def ipvsadm(*arguments: str, stdin: str = "") -> str:
     """Its output; a complaint is a failure."""
     done = subprocess.run([tool("ipvsadm"), *arguments], input=stdin, capture_output=True, text=True, check=False)
+    if done.returncode or done.stderr:
+        skip_if_missing(" ".join([*arguments, stdin]))
     assert (done.returncode, done.stderr) == (0, ""), (arguments, stdin, done)
     return done.stdout
 
