@@ -37,6 +37,7 @@ SUITES = [
     "tests/membership/test_pulse.py",
     "tests/membership/test_keyring.py",
     "tests/health/test_connections.py",
+    *(f"tests/{package}/test_interrupts.py" for package in ("api", "contracts", "health", "kv", "membership", "node")),
 ]
 PULSE = ("detector", "gossip", "message", "priority", "pulse", "replay", "ring")
 
@@ -74,7 +75,8 @@ def test_no_sanitizer_has_anything_to_report(sanitized: Path) -> None:
         "-m",
         "not kernel",
         "-k",
-        "puppet or packing or misbehaviour or boundary or detectors or gossips or pulse or native or test_connections",
+        "puppet or packing or misbehaviour or boundary or detectors or gossips or pulse or native or test_connections"
+        " or test_interrupts and not fake",
         *SUITES,
     ]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
