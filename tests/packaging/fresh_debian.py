@@ -28,6 +28,11 @@ pytestmark = needs(root())
 
 PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
 LOADS = "import pyminuteman.ipvs._native, pyminuteman.membership._native, pyminuteman.health._native"
+EARLIER_POSTINST = """#!/bin/sh
+systemctl daemon-reload
+systemctl try-restart systemd-modules-load.service systemd-sysctl.service || true
+systemctl try-restart minuteman.service
+"""
 Shell = Callable[[str], str]
 
 
@@ -57,6 +62,8 @@ def shell(debian: Path) -> Shell:
     """Runs a command there, as root; what it starts ends with it."""
     inside = ["unshare", "--mount", "--pid", "--fork", "--kill-child", f"--mount-proc={debian}/proc", "chroot", str(debian)]
     own = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C.UTF-8"}
+    # Unless process 1 has this variable, the trigger of Debian 13's procps applies that Debian's sysctls to this machine.
+    own["container"] = "other"
 
     def answer(command: str) -> str:
         done = subprocess.run([*online(), *inside, "sh", "-ec", command], capture_output=True, text=True, check=False, env=own)
@@ -79,8 +86,9 @@ def test_the_wheel_needs_no_other_packages(suite: str, debian: Path, shell: Shel
     shell("apt-get install -y --no-install-recommends systemd")
     assert not {"gcc", "libnl-3-200"} & installed(shell)
     by_hand = typed(ROOT / "docs/how-to/install-as-a-service.md", "By hand")
-    lines = [command for command in by_hand if not command.startswith("systemctl")]  # of a systemd that does not run here
-    assert len(by_hand) - len(lines) == 2
+    # No systemd runs here, and the kernel is this machine's own.
+    lines = [command for command in by_hand if not command.startswith(("systemctl", "/lib/systemd/"))]
+    assert len(by_hand) - len(lines) == 3
     lines[0] = re.sub(r"pyminuteman-\S+\.whl", wheel.name, lines[0])
     shell("\n".join(["cd /srv", "export PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv", *lines]))
     shell(f"/opt/minuteman/bin/python -c '{LOADS}'")
@@ -136,11 +144,12 @@ def test_podman(suite: str, debian: Path, shell: Shell, package: Path, request: 
         shell("apt-get purge -y --autoremove podman")
 
 
-def test_two_docker_hosts(debian: Path, shell: Shell, package: Path, request: pytest.FixtureRequest) -> None:
-    """It comes last, because systemd-resolved replaces that Debian's resolv.conf."""
+@pytest.fixture(scope="module")
+def docker_host(debian: Path, shell: Shell, package: Path, request: pytest.FixtureRequest) -> Path:
+    """That Debian with Docker and the package. Its tests come last, because systemd-resolved replaces its resolv.conf."""
     require_guest(request.config)
     shutil.copy(package, debian / "srv/minuteman.deb")
-    tools = "busybox-static curl iproute2 procps unbound"
+    tools = "busybox-static curl iproute2 nftables procps unbound"
     client = "$(apt-cache pkgnames docker-cli)"  # Debian 13 has it apart from the engine
     shell(
         f"apt-get install -y --no-install-recommends /srv/minuteman.deb docker.io {client} docker-compose {tools} "
@@ -149,7 +158,37 @@ def test_two_docker_hosts(debian: Path, shell: Shell, package: Path, request: py
     shell(
         "systemctl mask unbound unbound-resolvconf console-getty getty-static getty@tty1 ssh keepalived ipvsadm timers.target"
     )
-    type_pages(debian, "docker")
+    return debian
+
+
+def test_two_docker_hosts(docker_host: Path) -> None:
+    type_pages(docker_host, "docker")
+
+
+@pytest.fixture(scope="session")
+def earlier_package(package: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """This release, packaged as 0.8.0 was: dpkg owns the file in sysctl.d, and the postinst restarts systemd's two units."""
+    directory = tmp_path_factory.mktemp("earlier")
+    tree = directory / "tree"
+    run("dpkg-deb", "-R", package, tree)
+    shutil.rmtree(tree / "usr/share/minuteman", ignore_errors=True)
+    shutil.copytree(ROOT / "contrib/systemd/sysctl.d", tree / "usr/lib/sysctl.d", dirs_exist_ok=True)
+    for script in ("preinst", "prerm", "postrm"):
+        (tree / "DEBIAN" / script).unlink(missing_ok=True)
+    (tree / "DEBIAN/postinst").write_text(EARLIER_POSTINST)
+    control = tree / "DEBIAN/control"
+    control.write_text(re.sub("(?m)^Version: .*", "Version: 0.8.0", control.read_text()))
+    run("dpkg-deb", "--build", "-Znone", tree, directory / "earlier.deb")
+    shutil.rmtree(tree)
+    return directory / "earlier.deb"
+
+
+def test_installing_breaks_nothing_on_the_host(docker_host: Path, shell: Shell, package: Path, earlier_package: Path) -> None:
+    """It comes last of all, because it removes the package from that Debian."""
+    shell("dpkg --purge minuteman; userdel minuteman; rm -f /etc/*.d/*minuteman.conf")
+    for path, name in ((package, "minuteman.deb"), (earlier_package, "earlier.deb")):
+        shutil.copy(path, docker_host / "srv" / name)
+    in_a_guest("tests.packaging.undisturbed_host", docker_host, "/srv/minuteman.deb", "/srv/earlier.deb")
 
 
 def type_pages(debian: Path, *which: str) -> None:
