@@ -71,7 +71,7 @@ Description: load balancing without a load balancer
 _TRIGGERS: Final = "interest-noawait /usr/bin/python3\n"
 # Releases before 0.9.0 have a file in /usr/lib/sysctl.d, and their postinst restarts systemd-sysctl and systemd-modules-load.
 # Neither that nor systemd's trigger restarts a masked unit. Both may run after our last script, so a transient unit removes the
-# mask. It waits for the lock that apt or dpkg holds until it ends (dpkg's frontend.txt).
+# mask. It waits for the lock that apt or dpkg holds until it ends (dpkg's frontend-api.txt).
 _MASK: Final = """
 mask_until_dpkg_ends() {
     [ -d /run/systemd/system ] && [ ! -e "/run/systemd/system/$1" ] || return 0
