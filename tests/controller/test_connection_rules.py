@@ -35,6 +35,7 @@ class Firewall:
     """Stands for the packet filter, its silent listener and the bridge, and drives the tasks that keep them."""
 
     slot = 0
+    fallback = ""
     carriers = SimpleNamespace(error="")
 
     def __init__(self, quiet: socket.socket, no_samples: socket.socket, no_checks: socket.socket) -> None:
