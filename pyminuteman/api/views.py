@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import nsmallest
+from itertools import product
 from typing import Final, NamedTuple, TypeVar, cast
 
 from pyminuteman._util.strings import abbreviate
@@ -22,6 +23,7 @@ from pyminuteman.controller.members.names import Names
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.controller.status.snapshot import Observation, RunnerStatus, rfc3339
 from pyminuteman.membership import MemberStatus, Record
+from pyminuteman.vips.resolution import BackendTarget
 
 T = TypeVar("T")
 _MAX_NAMES: Final = 5
@@ -221,7 +223,22 @@ def drains_view(observation: Observation) -> schema.Drains:
                 unknown=sorted(map(names, progress.unknown)),
             )
         )
-    return schema.Drains(drains=drains)
+    return schema.Drains(drains=drains, unmatched=_unmatched(observation))
+
+
+def _unmatched(observation: Observation) -> list[schema.Unmatched]:
+    marks: dict[tuple[BackendTarget, int | None], Override] = {}
+    marks.update(((target, None), mark) for target, mark in observation.backend_drains.items())
+    marks.update(((target, weight), mark) for target, (weight, mark) in observation.weights.items())
+    targets = {target for target, _ in marks}
+    for vip, resolution in observation.desired.resolutions.items() if targets else ():
+        for backend in resolution.vip.backends:
+            targets.difference_update(product((vip, None), (backend.key, backend.named_key)))
+    return [
+        schema.Unmatched(str(key), None if vip is None else str(vip), weight, mark.by, rfc3339(mark.at), mark.reason)
+        for ((vip, key), weight), mark in marks.items()
+        if (vip, key) in targets
+    ]
 
 
 def topology_view(observation: Observation) -> schema.Topology:
