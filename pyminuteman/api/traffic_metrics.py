@@ -17,6 +17,7 @@ from pyminuteman.ipvs import Destination, DestinationStatistics, ServiceKey, Ser
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.places import possible_places
 
 _ROWS_AT_ONCE: Final = 256
 _Numbers: TypeAlias = tuple[int, ...]
@@ -208,7 +209,7 @@ def _present_backends(observation: Observation, service: ServiceKey, vip: VIPKey
     """Those that a source lists, even if they are out, and those that the kernel still has, such as draining ones."""
     listed = () if vip is None else observation.desired.resolutions[vip].vip.backends
     in_kernel = observation.statistics[service].destinations if service in observation.statistics else ()
-    keys = {key for backend in listed for key in (backend.key, backend.local) if key is not None}
+    keys = {key for backend in listed for key in possible_places(backend, observation.desired.own_addresses)}
     return keys | {BackendKey(row.address, row.port) for row in in_kernel}
 
 

@@ -24,6 +24,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.host_names import keys_of
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.places import place_inside
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 from pyminuteman.vips.shown import shown_settings
@@ -189,8 +190,8 @@ class _ViewBuilder:
         observation, key = self.observation, backend.key
         rows, services = kernel.rows, kernel.services
         where, row = key, rows.get(key)
-        if row is None and backend.local is not None:
-            where, row = backend.local, rows.get(backend.local)
+        if row is None and (inside := place_inside(backend, observation.desired.own_addresses)):
+            where, row = inside, rows.get(inside)
         left_out = exclusion is not None and not exclusion.held
         if left_out:  # a row at this address belongs to a duplicate backend
             row = None

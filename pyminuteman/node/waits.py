@@ -29,6 +29,7 @@ from pyminuteman.node.fresh_checks import check_again, check_here
 from pyminuteman.node.shortfall import shortfall
 from pyminuteman.sources.base import awaits_lookups
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
+from pyminuteman.vips.places import possible_places
 from pyminuteman.vips.resolution import BackendTarget, Reason, Resolution
 
 _READ_POLL_SECONDS: Final = 0.002
@@ -168,7 +169,8 @@ async def _of_kernel(runner: NodeRunner, resolution: Resolution, backend: Backen
     reconciler = runner.reconcilers[""]
     table = await reconciler.statistics(fresh=True)
     rows = (row for service, _ in resolution.services if service.key in table for row in table[service.key].destinations)
-    if any(row.weight for row in rows if BackendKey(row.address, row.port) in {backend.key, backend.local}):
+    places = possible_places(backend, runner.parts.builder.table.own_addresses)
+    if any(row.weight for row in rows if BackendKey(row.address, row.port) in places):
         return ""
     return f"this host's kernel does not use it ({reconciler.status.error or 'see the status'})"
 

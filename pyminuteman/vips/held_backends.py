@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.vips.model import VIP, Backend, BackendKey
+from pyminuteman.vips.places import possible_places
 from pyminuteman.vips.resolution import Resolution
 
 
@@ -35,12 +36,12 @@ def with_held(listed: VIP | None, held: VIP) -> tuple[VIP, HeldBackends]:
     return listed.with_backends((*others, *added.backends)), added
 
 
-def as_listed(resolution: Resolution, held: HeldBackends) -> Resolution | None:
+def as_listed(resolution: Resolution, held: HeldBackends, own_addresses: frozenset[str]) -> Resolution | None:
     """What becomes of a resolution when the removal is applied."""
     if held.listed is None:
         return None
     keys, listed = held.keys, {backend.key for backend in held.listed.backends}
-    places = {place: backend.key for backend in held.backends for place in (backend.key, backend.local)}
+    places = {place: backend.key for backend in held.backends for place in possible_places(backend, own_addresses)}
 
     def without_held(rows: tuple[Destination, ...]) -> tuple[Destination, ...]:
         left = []

@@ -19,7 +19,8 @@ from typing import Final
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.service import ServiceFlags
 from pyminuteman.vips.model import BackendKey, VIPKey, VIPSettings
-from pyminuteman.vips.resolution import Reason, Resolution, place_of_backend
+from pyminuteman.vips.places import place_of_backend
+from pyminuteman.vips.resolution import Reason, Resolution
 
 STEPS: Final = 10
 """All weights are multiplied by this. A finer scale would make ``wrr`` send the newcomer its share in rarer, longer bursts."""

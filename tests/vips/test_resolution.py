@@ -369,3 +369,15 @@ def test_a_backend_without_tcp_is_removed_when_it_is_out_but_not_while_its_host_
 def test_a_udp_backend_keeps_its_flows_if_they_have_nowhere_else_to_go() -> None:
     drained = Adjustments(drained=frozenset({(None, A.key)}))
     assert weights(resolved(A, key=VIPKey.udp("11.0.0.1", 53), adjustments=drained)) == {"10.0.0.1:8080": 0}
+
+
+def test_a_backend_that_fails_its_sources_check_is_only_a_last_resort() -> None:
+    sick = Backend("10.0.0.1", 8080, agent="10.0.0.1", is_halted=True, backup=True)
+    spare = Backend("10.0.0.3", 8080, agent="10.0.0.3", backup=True)
+    for healthy in (B, spare):
+        resolution = resolved(sick, healthy)
+        assert [exclusion.reason for exclusion in resolution.exclusions] == [Reason.UNHEALTHY]
+        assert [row.address for row in resolution.services[0][1] if row.weight] == [healthy.address]
+    alone = resolved(sick)
+    assert (alone.exclusions, [failure.reason for failure in alone.failed_open]) == ((), [Reason.UNHEALTHY])
+    assert not any(weights(resolved(sick, settings=VIPSettings(when_all_fail="refuse"))).values())

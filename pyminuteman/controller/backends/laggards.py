@@ -33,7 +33,7 @@ from pyminuteman.host.second_chance.packets import Segment, SegmentKind
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.choice import are_interchangeable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
-from pyminuteman.vips.resolution import place_of_backend
+from pyminuteman.vips.places import place_of_backend
 
 _PANEL_MAX: Final = 8
 """More siblings would cost more, and show no more."""

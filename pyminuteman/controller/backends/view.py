@@ -15,7 +15,7 @@ from pyminuteman.ipvs import ForwardingMethod, Protocol
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend
-from pyminuteman.vips.resolution import place_of_backend
+from pyminuteman.vips.places import place_of_backend
 
 
 class DecisionView:

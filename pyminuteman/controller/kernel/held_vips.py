@@ -21,6 +21,7 @@ from pyminuteman.ipvs.snapshot import pack_service
 from pyminuteman.ipvs.weight_zero import service_to_hold
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, VIPKey
+from pyminuteman.vips.places import possible_places
 from pyminuteman.vips.resolution import Resolution
 
 
@@ -40,7 +41,7 @@ class HeldVIPs:
         """Prepare a sync to this state."""
         self._state, self._steered = state, {}
         for key, held in state.held_back.items():
-            places = (place for backend in held.backends for place in (backend.key, backend.local) if place is not None)
+            places = (place for backend in held.backends for place in possible_places(backend, state.own_addresses))
             packed = frozenset(map(packed_endpoint, places))
             for service, rows in state.resolutions[key].services:
                 self._steered[service.key.packed] = packed, pack_service(service, rows)
@@ -66,6 +67,7 @@ class HeldVIPs:
         """Take the outcome of the sync (rule 1)."""
         synced, self._synced = self._synced, self._state.resolutions
         known, self._by_service = self._by_service, {}
+        own_addresses = self._state.own_addresses
         candidates: dict[bytes, list[VIP]] = {service: [] for service in losses.spared}
         for resolution in chain(self._synced.values(), synced.values()) if candidates else ():
             for service, _ in resolution.services:
@@ -76,18 +78,18 @@ class HeldVIPs:
                 versions.append(known[packed])
             if not versions:
                 continue  # rule 4
-            vip = self._by_service[packed] = versions[0].with_backends(_held_backends(packed, losses, versions))
+            vip = self._by_service[packed] = versions[0].with_backends(_held_backends(packed, losses, versions, own_addresses))
             of_other_services = vips[vip.key].backends if vip.key in vips else ()
             vips[vip.key] = vip.with_backends({one.key: one for one in (*of_other_services, *vip.backends)}.values())
         self.vips = vips
 
 
-def _held_backends(packed: bytes, losses: Losses, versions: list[VIP]) -> list[Backend]:
+def _held_backends(packed: bytes, losses: Losses, versions: list[VIP], own_addresses: frozenset[str]) -> list[Backend]:
     """The held destinations of a service, each as the last of these versions of its VIP has it, or else as the kernel does."""
     key, asked = ServiceKey.from_packed(packed), losses.asked[packed]
     wanted = set() if asked is None else {row.key for row in Snapshot({packed: asked}).destinations(key) if row.weight}
     backends = chain.from_iterable(vip.backends for vip in versions)
-    by_place = {place: backend for backend in backends for place in (backend.key, backend.local)}
+    by_place = {place: backend for backend in backends for place in possible_places(backend, own_addresses)}
     held = {}
     for row in Snapshot({packed: losses.spared[packed]}).destinations(key):
         if row.weight and row.key not in wanted:

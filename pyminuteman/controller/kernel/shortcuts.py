@@ -20,6 +20,7 @@ from pyminuteman.host.hairpin import set_hairpin
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.places import place_inside
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.sorted_map import differing
 
@@ -35,8 +36,8 @@ class _Shortcut(NamedTuple):
     """A restarted container may have its old addresses and a new bridge port. Only its weight shows that."""
 
 
-def _shortcuts(resolution: Resolution) -> frozenset[_Shortcut]:
-    mapped = {backend.local: backend.key for backend in resolution.vip.backends if backend.local is not None}
+def _shortcuts(resolution: Resolution, own_addresses: frozenset[str]) -> frozenset[_Shortcut]:
+    mapped = {inside: backend.key for backend in resolution.vip.backends if (inside := place_inside(backend, own_addresses))}
     return frozenset(
         _Shortcut(service.key.address, row.address, mapped[endpoint], row.weight > 0)
         for service, rows in (resolution.services if mapped else ())
@@ -68,7 +69,7 @@ class Shortcuts:
         old, new = differing(self._resolutions, resolutions)
         self._resolutions = resolutions
         before = {key: self._shortcuts.pop(key) for key in old if key in self._shortcuts}
-        after = {key: found for key, resolution in new.items() if (found := _shortcuts(resolution))}
+        after = {key: found for key, resolution in new.items() if (found := _shortcuts(resolution, state.own_addresses))}
         self._shortcuts |= after
         if before != after or (audit and self._shortcuts):
             self._changed.set()
