@@ -666,3 +666,18 @@ def test_only_the_subnets_of_bridges_are_private_to_a_host() -> None:
         network("lan", "macvlan", "10.0.0.0/24"),
     ]
     assert [str(subnet) for subnet in bridge_subnets(answer)] == ["172.17.0.0/16", "172.18.0.0/16"]
+
+
+def test_a_node_gets_an_unhealthy_container_as_a_last_resort() -> None:
+    vips = ContainerVIPs()
+    vips.lists_unhealthy = True
+    for status, expected in (("unhealthy", (1, True, True)), ("starting", (0, False, False))):
+        (backend,) = vips.state([container(state={"Health": {"Status": status}})], HERE).vips[0].backends
+        assert (backend.weight, backend.is_halted, backend.backup) == expected
+
+
+@pytest.mark.parametrize("published", [{}, {"80/tcp": None}])
+def test_an_internal_network_is_named_as_the_cause(published: dict[str, Any]) -> None:
+    drivers = network_drivers([{"Id": "n0", "Name": "back", "Driver": "bridge", "Internal": True}])
+    state = ContainerVIPs().state([container(published=published)], HostNetwork(("10.0.0.5",), drivers))
+    assert "only on an internal network" in reasons(state)

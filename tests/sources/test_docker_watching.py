@@ -15,8 +15,9 @@ import trio
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.docker import listening
 from pyminuteman.sources.docker.source import DockerOptions, DockerSource
+from pyminuteman.sources.docker.vips import Start
 from pyminuteman.testing.http_double import Reply, Request
-from pyminuteman.vips.model import BackendKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey
 from tests.sources.unix_server import collecting, serving
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
@@ -169,3 +170,64 @@ async def test_a_stream_is_reopened_after_five_silent_minutes_which_finds_missed
         assert (len(engine.streams), engine.weights()) == (1, {8001: 1})
         await until_async(lambda: engine.weights() == {8002: 1}, seconds=10)
         assert engine.source.status.counters["failures"] == 0
+
+
+@on_virtual_clock
+async def test_an_engine_that_fails_inspections_as_it_stops_is_read_again_within_three_seconds(tmp_path: Path) -> None:
+    async with watching(tmp_path) as engine:
+        engine.broken = {"/containers/8001/json"}
+        for _ in range(8):
+            await engine.tell("stop", 8001)
+        engine.broken, engine.ports = {"/version"}, {8002}
+        await engine.streams[-1].aclose()
+        await trio.sleep(1)
+        failures = engine.source.status.counters["failures"]
+        await trio.sleep(10)
+        assert engine.source.status.counters["failures"] - failures <= 10, "it is asked at most once a second"
+        engine.broken = set()
+        await until_async(lambda: engine.weights() == {8002: 1}, seconds=3)
+
+
+@on_virtual_clock
+async def test_an_engine_that_answers_and_cannot_be_read_is_asked_less_and_less_often(tmp_path: Path) -> None:
+    async with watching(tmp_path) as engine:
+        engine.broken = {"/containers/json"}
+        await engine.streams[-1].aclose()
+        await trio.sleep(120)
+        assert len(engine.streams) < 12
+
+
+@pytest.mark.parametrize(
+    ("has_ipv6", "answers", "refuses"),
+    [
+        pytest.param(False, {"172.17.0.2": True, "fd00::5": False}, True, id="the proxy accepts for it"),
+        pytest.param(False, {"172.17.0.2": False}, False, id="it listens behind the proxy"),
+        pytest.param(True, {"172.17.0.2": True, "fd17::2": True}, True, id="it refuses both"),
+        pytest.param(True, {"172.17.0.2": True, "fd17::2": None}, True, id="its bridge is new"),
+        pytest.param(True, {"172.17.0.2": True, "fd17::2": False}, False, id="it listens only on IPv6"),
+    ],
+)
+@on_virtual_clock
+async def test_an_ipv6_backend_waits_until_its_container_listens(has_ipv6, answers, refuses, monkeypatch) -> None:
+    async def answer(place: BackendKey) -> bool | None:
+        return answers[place.address]
+
+    monkeypatch.setattr(listening, "_refuses", answer)
+    backend = Backend("fd00::5", 8001, local=BackendKey("fd17::2", 80) if has_ipv6 else None, container_address="172.17.0.2")
+    probes, starts = listening.Listening(is_here=True), {("fd00::5", 8001): Start(1.0, BackendKey("172.17.0.2", 80))}
+    await probes.refusing([], {})
+    assert bool(await probes.refusing([VIP.tcp("fd01::1", 80, [backend])], starts)) == refuses
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+async def test_the_probe_tells_a_closed_port_from_an_open_one(address: str) -> None:
+    with trio.socket.socket(BackendKey(address, 1).family) as server:
+        try:
+            await server.bind((address, 0))
+        except OSError:
+            pytest.skip(f"this host does not have the address {address}")
+        place = BackendKey(address, server.getsockname()[1])
+        assert await listening._refuses(place)
+        server.listen()
+        assert not await listening._refuses(place)

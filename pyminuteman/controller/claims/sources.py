@@ -132,6 +132,8 @@ class SourceRunner:
     async def _read(self) -> None:
         if hasattr(self.source, "lists_halted"):  # the guard against large losses needs to know of such backends
             self.source.lists_halted = True
+        if hasattr(self.source, "lists_unhealthy"):
+            self.source.lists_unhealthy = True
         async with self.source.states() as states:
             async for state in states:
                 if self.is_file:

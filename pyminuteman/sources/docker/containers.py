@@ -118,6 +118,10 @@ class Container:
         return self.phase is Phase.RUNNING and self.health is Verdict.GOOD
 
     @property
+    def is_unhealthy(self) -> bool:
+        return self.phase is Phase.RUNNING and self.health is Verdict.BAD
+
+    @property
     def has_connections(self) -> bool:
         return self.phase in {Phase.RUNNING, Phase.STOPPING, Phase.PAUSED}
 
@@ -156,8 +160,8 @@ def _shown(version: Version) -> str:
 def network_drivers(answer: object) -> dict[str, str]:
     """Parse ``/networks`` into drivers, keyed by both network id and name.
 
-    Two kinds of bridges get a name of their own: ``closed`` if no published port leads there or the host has no address on it,
-    and ``routed`` if other hosts reach its containers directly (docs.docker.com/engine/network/drivers/bridge).
+    Three kinds of bridges get a name of their own: ``internal`` if no published port leads there, ``closed`` if the host has no
+    address on it, and ``routed`` if other hosts reach its containers directly (docs.docker.com/engine/network/drivers/bridge).
     """
     if not isinstance(answer, list):
         raise SourceError("the engine's list of networks is malformed")
@@ -171,7 +175,9 @@ def _driver(network: Mapping[str, Any]) -> str:
     driver, options = text(network.get("Driver")), table(network.get("Options"))
     if driver != "bridge":
         return driver
-    if network.get("Internal") is True or options.get("com.docker.network.bridge.inhibit_ipv4") == "true":
+    if network.get("Internal") is True:
+        return "internal"
+    if options.get("com.docker.network.bridge.inhibit_ipv4") == "true":
         return "closed"
     return "routed" if options.get("com.docker.network.bridge.gateway_mode_ipv4") == "routed" else driver
 
@@ -180,7 +186,7 @@ def bridge_subnets(answer: object) -> tuple[IPv4Network | IPv6Network, ...]:
     """Parse ``/networks`` into the subnets of bridges. Other hosts may have the same ones."""
     subnets = []
     for row in rows(answer):
-        for part in rows(table(row.get("IPAM")).get("Config")) if _driver(row) in {"bridge", "closed"} else ():
+        for part in rows(table(row.get("IPAM")).get("Config")) if _driver(row) in {"bridge", "closed", "internal"} else ():
             with suppress(ValueError):
                 subnets.append(ip_network(text(part.get("Subnet")), strict=False))
     return tuple(subnets)

@@ -125,6 +125,8 @@ class DockerSource:
     Attributes:
         member_addresses: Returns the addresses of this host's node, first the one that the membership uses.
         local_names: If it is set, it is told about all containers.
+        lists_unhealthy: Set by a reader that resolves VIPs, which can use an unhealthy container as a last resort. For others,
+            it has weight 0.
 
     Raises:
         ConfigurationError: The URL or a TLS file is invalid.
@@ -137,8 +139,10 @@ class DockerSource:
         HttpClient(self.options.url, self.options.http)  # validate early
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._backoff = backoff
+        self._unread_sessions = 0
         self.member_addresses: Callable[[], Sequence[str]] = tuple
         self.local_names: LocalNames | None = None
+        self.lists_unhealthy = False
         names = ("streams", "events", "lists", "looks", "containers", "left_out", "too_large", "failures", "states")
         self.status = SourceStatus(counters=dict.fromkeys(names, 0))
         socket = self.options.http.unix_socket
@@ -159,11 +163,20 @@ class DockerSource:
                 if isinstance(error, _StreamEndedError) and self._memory.has_live_restore:
                     self._memory.published = replace(self._memory.published, own_ports=own_ports(self._memory.published.vips))
                     self.status.counters["states"] += latest.put(self._memory.published)
-                wait = self.wait_seconds(self.status.failures)
-                # Retrying a dead local socket is cheap, and a restarted engine starts its containers at once.
-                is_cheap = self.options.http.unix_socket is not None and not session.is_answered
-                await trio.sleep(min(wait, _RECONNECT_SECONDS) if is_cheap else wait)
+                await trio.sleep(self._pause_after(session))
                 await self._memory.pid_file.wait_for_engine(is_ending=isinstance(error, _StreamEndedError))
+
+    def _pause_after(self, session: _Session) -> float:
+        if self.options.http.unix_socket is None:
+            return self.wait_seconds(self.status.failures)
+        # Retrying a dead local socket is cheap, and a restarted engine starts its containers at once. So only an engine that
+        # answers and still cannot be read makes the pause grow. One that shuts down fails many inspections first.
+        shortest = min(_RECONNECT_SECONDS, self._backoff.first_seconds)
+        if session.is_read or not session.is_answered:
+            self._unread_sessions = 0
+            return shortest
+        self._unread_sessions += 1
+        return max(shortest, self.wait_seconds(self._unread_sessions))
 
     def wait_seconds(self, failures: int) -> float:
         return self._backoff.wait_seconds(failures, self._random)
@@ -247,7 +260,7 @@ class _Session:
         self._timed: set[tuple[str, float]] = set()
         """The signals that :meth:`_outlive` waits for."""
         self._changed = trio.Event()
-        self._is_read = False
+        self.is_read = False
         self._audit_at = 0.0
         self._has_news = False
         """Whether an event has changed a container."""
@@ -366,9 +379,10 @@ class _Session:
         async with trio.open_nursery() as inspections:
             for container_id in self._memory.containers.listed(answer):
                 inspections.start_soon(self._inspect, container_id, nursery)
-        with trio.move_on_after(_INFO_SECONDS):
-            await self._has_info.wait()
-        self._memory.is_whole = self._is_read = True
+        if not self._memory.is_whole:  # after a restart of the engine, its last answer will do
+            with trio.move_on_after(_INFO_SECONDS):
+                await self._has_info.wait()
+        self._memory.is_whole = self.is_read = True
         self._memory.published = replace(self._memory.published, own_ports=())  # the engine forwards them again
         self._mark_healthy()
         self._changed.set()
@@ -401,7 +415,7 @@ class _Session:
         self._memory.has_live_restore = self._options.http.unix_socket is not None and info.get("LiveRestoreEnabled") is True
         self._memory.is_rootless = isinstance(security, list) and "name=rootless" in security
         self._has_info.set()
-        if self._is_read:
+        if self.is_read:
             self._changed.set()
 
     def _time_signals(self, nursery: trio.Nursery) -> None:
@@ -470,7 +484,7 @@ class _Session:
         used = {place.network for place in container.places if place.addresses}
         bound = {one.address for bindings in container.ports.values() for one in bindings} - {"", *WILDCARDS, *self._hosts}
         # A network may have been created or removed since the list, and a port may be published on its gateway.
-        if used - self._drivers.keys() or (bound and self._is_read):
+        if used - self._drivers.keys() or (bound and self.is_read):
             await self._read_networks()
             self._drivers = dict.fromkeys(used, "") | self._drivers
         drivers = {self._drivers.get(network) for network in used}
@@ -501,7 +515,7 @@ class _Session:
     # -- states --
 
     def _mark_healthy(self) -> None:
-        if self._is_read and not self._unreadable:
+        if self.is_read and not self._unreadable:
             self._status.good(trio.current_time())
 
     async def _publish(self) -> None:
@@ -515,7 +529,7 @@ class _Session:
                 if not self._memory.is_whole:
                     continue
                 state = await self._state()
-            refusing = await self._memory.listening.refusing(state.vips, self._memory.vips.start_times)
+            refusing = await self._memory.listening.refusing(state.vips, self._memory.vips.starts)
             published = self._memory.published = replace(
                 state,
                 vips=without(state.vips, refusing) if refusing else state.vips,
@@ -537,6 +551,7 @@ class _Session:
             self._hosts, self._drivers, self._options.only_here, self._subnets, self._memory.is_rootless, self._is_podman
         )
         self._counters.update(containers=len(containers), left_out=containers.left_out)
+        self._memory.vips.lists_unhealthy = self._source.lists_unhealthy
         return await trio.to_thread.run_sync(self._memory.vips.state, list(containers), host_network, problems)
 
 

@@ -9,6 +9,7 @@
 5. IPVS's packets do not pass the port mapping of their own host. So that host sends to the container's address on one of its
    bridges, as the mapping does (``Backend.local``). Without such an address, it uses the published port, where a proxy listens.
    The proxy is second best: it accepts connections for a dead container, which then get no second chance.
+6. With ``lists_unhealthy``, an unhealthy container is a halted backup with its weight, which is used only as a last resort.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import WILDCARDS, format_endpoint
@@ -31,15 +32,18 @@ from pyminuteman.sources.document import parse_vip_with, plain_without_backends
 from pyminuteman.sources.labels import LabelPlace
 from pyminuteman.sources.lenient_json import port as port_number
 from pyminuteman.sources.tags import setting, shown_value, unexpected, wrong_settings
-from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 Row = Mapping[str, object]
 """A backend in document form."""
 _BRIDGES: Final = frozenset({"", "bridge"})
 """Podman lists its default network under another name than its containers do, so that its driver is not known."""
-_INSIDE: Final = _BRIDGES | frozenset({"closed", "overlay", "host", "null", "none"})
+_INSIDE: Final = _BRIDGES | frozenset({"closed", "internal", "overlay", "host", "null", "none"})
 """Network drivers whose addresses other hosts cannot reach, unlike macvlan, ipvlan and routed networks."""
 _NO_HOST: Final = "no suitable address of its host is known: add the option agent=ADDRESS to this source"
+_ONLY_INTERNAL: Final = (
+    "it is only on an internal network, where the engine publishes no port: connect it to an ordinary network too"
+)
 _LABELS_KEPT: Final = 10_000
 
 
@@ -74,6 +78,13 @@ class HostNetwork:
         return is_loopback(address) or (address not in self.hosts and any(ip_address(address) in net for net in self.subnets))
 
 
+class Start(NamedTuple):
+    """What the startup probe needs to know of a backend's container: when it started, and its IPv4 endpoint on a bridge."""
+
+    at: float = 0.0
+    inside: BackendKey | None = None
+
+
 @dataclass(slots=True)
 class _Claim:
     """All containers' contributions to one VIP."""
@@ -90,14 +101,15 @@ class ContainerVIPs:
 
     def __init__(self) -> None:
         self.last = SourceState()
-        self.start_times: Mapping[tuple[object, object], float] = {}
-        """Container start times by backend address and port, as of the last state."""
+        self.lists_unhealthy = False
+        self.starts: Mapping[tuple[object, object], Start] = {}
+        """By the address and port of each backend, as of the last state."""
         self._last_valid: dict[LabelPlace, str] = {}
 
     def state(
         self, containers: Iterable[Container], host_network: HostNetwork, problems: Iterable[SourceProblem] = ()
     ) -> SourceState:
-        claims = _Claims(host_network, self._last_valid, problems)
+        claims = _Claims(host_network, self._last_valid, problems, lists_unhealthy=self.lists_unhealthy)
         for container in sorted(
             containers, key=lambda container: (not container.has_connections, container.name, container.id)
         ):
@@ -105,20 +117,28 @@ class ContainerVIPs:
         # Keep the labels of removed containers: a container is removed before its replacement is created.
         before = [(place, value) for place, value in self._last_valid.items() if place not in claims.valid]
         self._last_valid = dict([*before, *claims.valid.items()][-_LABELS_KEPT:])
-        self.start_times = claims.start_times
+        self.starts = claims.starts
         self.last = claims.settle({vip.key: vip for vip in self.last.vips})
         return self.last
 
 
 class _Claims:
-    def __init__(self, host_network: HostNetwork, last: Mapping[LabelPlace, str], problems: Iterable[SourceProblem]) -> None:
+    def __init__(
+        self,
+        host_network: HostNetwork,
+        last: Mapping[LabelPlace, str],
+        problems: Iterable[SourceProblem],
+        *,
+        lists_unhealthy: bool,
+    ) -> None:
         self._host_network = host_network
+        self._lists_unhealthy = lists_unhealthy
         self._last = last
         self._claims: dict[VIPKey, _Claim] = {}
         self._problems = list(problems)
         self._unknown: set[VIPKey | None] = set()
         self.valid: dict[LabelPlace, str] = {}
-        self.start_times: dict[tuple[object, object], float] = {}
+        self.starts: dict[tuple[object, object], Start] = {}
 
     def add(self, container: Container) -> None:
         try:
@@ -145,6 +165,7 @@ class _Claims:
             self._unknown.add(key)
             return
         rows: list[Row] = []
+        number = 0
         try:
             protocol, number = container_port(container, group.port, listen, self._host_network)
             key = key or VIPKey(protocol, listen.host, listen.port or number)
@@ -155,9 +176,9 @@ class _Claims:
                 self._unknown.add(key)
                 return
         if key is not None:
-            self._claim(container, group, key, rows)
+            self._claim(container, group, key, rows, number)
 
-    def _claim(self, container: Container, group: LabelGroup, key: VIPKey, rows: Sequence[Row]) -> None:
+    def _claim(self, container: Container, group: LabelGroup, key: VIPKey, rows: Sequence[Row], number: int) -> None:
         # Stopped containers sort last, and configure only VIPs that no other container claims.
         may_configure = container.has_connections or key not in self._claims
         claim = self._claims.setdefault(key, _Claim())
@@ -174,10 +195,14 @@ class _Claims:
             at = row["address"], row["port"]
             # An old container and its replacement may share an endpoint: the one that takes connections wins.
             if container.takes_connections or at not in claim.rows:
-                weight: object = (group.weight or 1) if container.takes_connections else 0
-                self.start_times[at] = container.started_at
+                has_weight = container.takes_connections or self._is_last_resort(container)
+                weight: object = (group.weight or 1) if has_weight else 0
+                self.starts[at] = Start(container.started_at, _ipv4_inside(container, number, self._host_network))
                 claim.rows[at] = f"container {container.name}", {**row, "weight": weight, "backup": group.backup or None}
                 claim.containers[at] = container
+
+    def _is_last_resort(self, container: Container) -> bool:
+        return self._lists_unhealthy and container.is_unhealthy
 
     def settle(self, before: Mapping[VIPKey, VIP]) -> SourceState:
         vips = []
@@ -211,9 +236,11 @@ class _Claims:
         return vip.with_backends(self._marked(vip, one, claim.containers[one.address, one.port]) for one in vip.backends)
 
     def _marked(self, vip: VIP, backend: Backend, container: Container) -> Backend:
-        """Add what no document can say: whether the container is stopping, and where the port of its check is."""
+        """Add what no document can say: whether the container is stopping or unhealthy, and where the port of its check is."""
         if container.phase is not Phase.RUNNING:
             backend = replace(backend, is_halted=True)
+        if self._is_last_resort(container):
+            backend = replace(backend, is_halted=True, backup=True)
         if _has_address(container, backend.address):
             return backend
         inside = [] if self._host_network.is_rootless else self._host_network.addresses(container, _BRIDGES)
@@ -229,6 +256,11 @@ class _Claims:
                 self._problems.append(SourceProblem(_where(container, "check"), reason))
         # Also without a check of the VIP's own: the default check, which a source does not know, may have a port.
         return replace(backend, container_address=inside[0] if inside else "", published_ports=published)
+
+
+def _ipv4_inside(container: Container, number: int, host_network: HostNetwork) -> BackendKey | None:
+    addresses = [] if host_network.is_rootless else host_network.addresses(container, _BRIDGES)
+    return next((BackendKey(address, number) for address in addresses if ":" not in address), None)
 
 
 def _has_address(container: Container, address: str) -> bool:
@@ -270,6 +302,7 @@ def container_port(container: Container, wanted: str, listen: Listen, host_netwo
     if not fitting:
         example = f"{listen.port or 80}{'' if listen.protocol in {None, Protocol.TCP} else f'/{listen.protocol.name.lower()}'}"
         if _is_to_publish(container, host_network):
+            _refuse_if_internal(container, host_network)
             raise SourceError(f"no suitable port is published: publish the server's port, as in docker run -p {example}")
         raise SourceError(f"no suitable port is known: set this label to the server's port, as in {example}")
     numbers = ", ".join(str(number) for _, number in fitting)
@@ -280,6 +313,11 @@ def _is_to_publish(container: Container, host_network: HostNetwork) -> bool:
     """Whether other hosts can reach the container only through published ports."""
     drivers = {host_network.drivers.get(place.network, "") for place in container.places}
     return container.mode != "host" and not host_network.only_here and bool(drivers) and drivers <= _INSIDE
+
+
+def _refuse_if_internal(container: Container, host_network: HostNetwork) -> None:
+    if {host_network.drivers.get(place.network, "") for place in container.places} == {"internal"}:
+        raise SourceError(_ONLY_INTERNAL)
 
 
 def _wanted_port(container: Container, wanted: str, listen: Listen) -> PortKey:
@@ -336,6 +374,7 @@ def _reached(container: Container, place: PortKey, host_network: HostNetwork) ->
         return rows
     if routed:
         return [_row(address, number, agent) for address in routed]
+    _refuse_if_internal(container, host_network)
     fix = f"publish the port (docker run -p {number}/{place[0].name.lower()})"
     otherwise = "" if host_network.is_rootless else ", or add the option clients=here to this source"
     if published:
