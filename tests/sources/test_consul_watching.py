@@ -12,8 +12,10 @@ import trio
 
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
+from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.consul_double import ConsulDouble
-from tests.controller.virtual_cluster import open_cluster
+from tests.controller.kernel_rig import Rig
+from tests.controller.virtual_cluster import Node, open_cluster
 from tests.sources.unix_server import UnixServer, collecting, gaps, serving, weights
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
@@ -221,14 +223,42 @@ async def test_a_change_elsewhere_costs_one_reading_and_abandons_no_query(tmp_pa
         assert (len(server.asked("/web")), consul.waiting) == (1, 3)
 
 
+@pytest.mark.parametrize(
+    ("count", "failing", "tags"),
+    [(1, 1, WEB), (4, 2, WEB), (4, 3, (*WEB, "minuteman.drain=1"))],
+    ids=["sole primary", "half", "most, with the tag"],
+)
 @on_virtual_clock
-async def test_the_drain_of_critical_instances_begins_soon_and_is_not_held_back(tmp_path: Path) -> None:
-    consul = ConsulDouble()
-    *failing, _ = [consul.register("web", f"10.0.0.{host}", 80, tags=WEB) for host in (11, 12, 13)]
+async def test_the_drain_of_critical_instances_begins_soon_and_is_not_held_back(
+    tmp_path: Path, count: int, failing: int, tags: tuple[str, ...]
+) -> None:
+    consul, hosts = ConsulDouble(), range(11, 11 + count)
+    instances = [consul.register("web", f"10.0.0.{host}", 80, tags=tags) for host in hosts]
+    consul.register("web", "10.0.0.20", 80, tags=tags, status="critical")  # a replica, which is no part of the loss
     async with serving(consul._answer, tmp_path) as server, open_cluster() as cluster:
         node = await cluster.start(ConsulSource("http://consul.invalid", http=server.http))
         await trio.sleep(5)
-        for instance in failing:
+        for instance in instances[:failing]:
             consul.set_status("web", instance, "critical")
         await trio.sleep(6)
-        assert node.kernel.weights() == {13: 1}
+        assert node.kernel.weights() == {**dict.fromkeys(hosts[failing:], 1), 20: 0}
+
+
+@pytest.mark.parametrize("seconds_apart", [0, 4])
+@on_virtual_clock
+async def test_a_node_that_is_restarting_still_learns_why_most_instances_go(tmp_path: Path, seconds_apart: int) -> None:
+    consul = ConsulDouble()
+    *failing, _ = [consul.register("web", f"10.0.0.{host}", 80, tags=WEB) for host in (11, 12, 13, 14)]
+    async with serving(consul._answer, tmp_path) as server, open_cluster() as cluster:
+        cluster.disks = tmp_path
+        reader = await cluster.start(ConsulSource("http://consul.invalid", http=server.http))
+        stopped = await cluster.start()
+        await trio.sleep(5)
+        await stopped.stop()
+        for instance in failing:
+            consul.set_status("web", instance, "critical")
+            await trio.sleep(seconds_apart)
+        await trio.sleep(5)
+        restarted = await cluster.boot(Node(2, Rig(stopped.kernel, stopped.rig.ledger), PushSource()))
+        await trio.sleep(40)
+        assert reader.kernel.weights() == restarted.kernel.weights() == {14: 1}

@@ -1,41 +1,69 @@
-"""Tells a node which instances Consul knows to be out of service, so that their removal is not held back. Pure.
+"""Lists critical instances for a short while, so that the guard against large losses knows why they go. Pure.
 
-An instance that merely vanishes looks like a fault of the registry. So a critical one is first listed as halted, with weight 0.
+An instance that merely vanishes looks like a fault of the registry. So a critical one is a halted backend before it goes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from math import inf
 from typing import Final
 
 from pyminuteman.sources.consul.answers import VisibleInstances
+from pyminuteman.vips.model import VIP
 
-_LISTED_SECONDS: Final = 2.0
+_BRIEFLY_SECONDS: Final = 2.0
 """Long enough for a running node to apply it. It is short, because the instance's drain begins only with its removal."""
-_AT_START_SECONDS: Final = 30.0
-"""For those of the first reading. A node that has just started waits for its cluster before it applies anything."""
+_LONG_SECONDS: Final = 30.0
+"""Long enough for a node that is restarting, which would hold a large loss back if it did not learn the reason."""
 
 
 class HaltedInstances:
-    """Leaves out the instances that have been halted for a while. ``due`` is when the next one goes."""
+    """When each halted instance stops being listed. ``due`` is the next such time."""
 
     def __init__(self) -> None:
-        self._ends: dict[str, float] = {}
-        self._seconds = _AT_START_SECONDS
+        self._since: dict[str, float] = {}
+        self._working: set[str] = set()
+        self._lost: set[str] = set()
+        """The halted instances that have worked until lately."""
+        self._first_reading_at = inf
         self.due = inf
 
-    def prune(self, services: Mapping[str, VisibleInstances], now: float) -> dict[str, VisibleInstances]:
-        ends: dict[str, float] = {}
+    def prune(self, services: Mapping[str, VisibleInstances], last: Iterable[VIP], now: float) -> dict[str, VisibleInstances]:
+        self._follow(services, now)
+        # A single instance may be a demoted primary, whose clients must leave soon.
+        is_large = len(self._lost) > max(1, len(self._working))
+        hurried = {vip.principal for vip in last if 0 < vip.settings.drain_seconds < _LONG_SECONDS}  # 0 means unset
+        self.due = inf
         pruned: dict[str, VisibleInstances] = {}
         for name, service in services.items():
-            halted = [instance for instance in service.instances if instance.is_halted]
-            ends |= {instance.where: self._ends.get(instance.where, now + self._seconds) for instance in halted}
             # The halted ones come last, because the first instance decides a setting on which they disagree.
             listed = [instance for instance in service.instances if not instance.is_halted]
-            listed += [instance for instance in halted if ends[instance.where] > now]
+            for instance in service.instances:
+                if instance.is_halted and (end := self._end(instance.where, is_large and name not in hurried)) > now:
+                    listed.append(instance)
+                    self.due = min(self.due, end)
             pruned[name] = replace(service, instances=tuple(listed))
-        self._ends, self._seconds = ends, _LISTED_SECONDS
-        self.due = min((end for end in ends.values() if end > now), default=inf)
         return pruned
+
+    def _follow(self, services: Mapping[str, VisibleInstances], now: float) -> None:
+        self._first_reading_at = min(self._first_reading_at, now)
+        since: dict[str, float] = {}
+        working: set[str] = set()
+        for service in services.values():
+            for instance in service.instances:
+                if instance.is_halted:
+                    since[instance.where] = self._since.get(instance.where, now)
+                else:
+                    working.add(instance.where)
+        self._lost = {where for where in since.keys() & (self._lost | self._working) if now < since[where] + _LONG_SECONDS}
+        self._since, self._working = since, working
+
+    def _end(self, where: str, may_wait: bool) -> float:
+        since = self._since[where]
+        if since == self._first_reading_at:
+            return since + _LONG_SECONDS  # a node that has just started waits for its cluster before it applies anything
+        if may_wait and where in self._lost:
+            return since + _LONG_SECONDS
+        return since + _BRIEFLY_SECONDS

@@ -308,7 +308,7 @@ class _Run:
     def _listed(self) -> dict[str, VisibleInstances]:
         if self._options.keep_critical:
             return self._memory.seen
-        return self._halted.prune(self._memory.seen, trio.current_time())
+        return self._halted.prune(self._memory.seen, self._memory.last.vips, trio.current_time())
 
     def _state(self, addresses: dict[str, str]) -> SourceState:
         seen = {
