@@ -212,19 +212,19 @@ class AsyncDaemonClient:
             since: Start after this event id; None starts now.
             life: The daemon run that ``since`` belongs to. After a restart, all retained events are sent.
         """
-        events = Events(self._open_stream, self._path)
+        events = _ResumingEvents(self._open_stream, self._path)
         try:
-            await events._begin(since, life)  # noqa: SLF001 - of this module
+            await events.begin(since, life)
             yield events
         finally:
-            await events._close()  # noqa: SLF001
+            await events.close()
 
-    async def _open_stream(self, events: Events, query: dict[str, str]) -> None:
+    async def _open_stream(self, events: _ResumingEvents, query: dict[str, str]) -> None:
         async def begin() -> None:
             stream = self._calls.http.stream(
                 "GET", "/v1/events", query=query, headers=_NO_KEEP_ALIVE, timeout_seconds=_EVENT_SILENCE_SECONDS
             )
-            await events._follow(stream)  # noqa: SLF001 - of this module
+            await events.follow(stream)
 
         await self._in_turn(begin, is_change=False)
 
@@ -292,38 +292,62 @@ class Events:
         last: The id of the last event. To resume: ``client.events(events.last, life=events.life)``.
     """
 
-    _response: HttpResponse
-
-    def __init__(self, open_stream: Callable[[Events, dict[str, str]], Awaitable[None]], path: Path) -> None:
-        self._open_stream, self._path = open_stream, path
-        self._home = HomeProcess()
-        self._stack = AsyncExitStack()
-        self._reading = anyio.Lock(fast_acquire=True)
-        self._decoder = EventDecoder()
-        self._waiting: list[ServerEvent] = []
-        self._was_cancelled = self._is_over = self._is_closed = False
+    def __init__(self, response: HttpResponse, path: Path) -> None:
+        self._path = path
         self.life, self.last = "", 0
+        self._read_from(response)
 
     def __reduce__(self) -> NoReturn:
         raise stream_copied()
 
-    async def _begin(self, since: int | None, life: str) -> None:
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> schema.Event:
+        message = await self._next()
+        if message.event == "bye":
+            raise StopAsyncIteration
+        event = _decode(message.data, schema.Event, self._path)
+        self.last = event.id
+        return event
+
+    def _read_from(self, response: HttpResponse) -> None:
+        self._response, self._decoder = response, EventDecoder()
+        self._waiting: list[ServerEvent] = []
+
+    async def _next(self) -> ServerEvent:
+        while not self._waiting:
+            try:
+                self._waiting = self._decoder.feed(await anext(self._response))
+            except StopAsyncIteration:
+                raise stream_ended() from None
+        return self._waiting.pop(0)
+
+
+class _ResumingEvents(Events):
+    """Events that own their connection, and make a new one after a cancelled read."""
+
+    def __init__(self, open_stream: Callable[[_ResumingEvents, dict[str, str]], Awaitable[None]], path: Path) -> None:
+        # There is no response yet: ``follow`` gets one for each connection.
+        self._open_stream, self._path = open_stream, path
+        self._home = HomeProcess()
+        self._stack = AsyncExitStack()
+        self._reading = anyio.Lock(fast_acquire=True)
+        self._was_cancelled = self._is_over = self._is_closed = False
+
+    async def begin(self, since: int | None, life: str) -> None:
         await self._open_stream(self, {} if since is None else {"since": str(since), **({"life": life} if life else {})})
 
-    async def _follow(self, stream: AbstractAsyncContextManager[HttpResponse]) -> None:
+    async def follow(self, stream: AbstractAsyncContextManager[HttpResponse]) -> None:
         await self._stack.aclose()
-        self._response = await self._stack.enter_async_context(stream)
-        self._decoder, self._waiting = EventDecoder(), []
+        self._read_from(await self._stack.enter_async_context(stream))
         hello = _decode((await self._next()).data, _Hello, self._path)
         self.life, self.last = hello.life, hello.id
 
-    async def _close(self) -> None:
+    async def close(self) -> None:
         self._is_closed = True
         if self._home.is_current:
             await self._stack.aclose()
-
-    def __aiter__(self) -> Self:
-        return self
 
     async def __anext__(self) -> schema.Event:
         if not self._home.is_current:
@@ -333,6 +357,9 @@ class Events:
                 return await self._next_event()
             except HttpError as error:
                 raise _daemon_error(error, self._path, is_change=False) from None
+            except StopAsyncIteration:
+                self._is_over = True
+                raise
             except anyio.get_cancelled_exc_class():
                 self._was_cancelled = True  # httpx2 has closed the connection
                 raise
@@ -346,23 +373,9 @@ class Events:
         if self._is_closed:
             raise DaemonUnreachable("the block of this event stream has ended; open a new one")
         if self._was_cancelled:
-            await self._begin(self.last, self.life)
+            await self.begin(self.last, self.life)
             self._was_cancelled = False
-        message = await self._next()
-        if message.event == "bye":
-            self._is_over = True
-            raise StopAsyncIteration
-        event = _decode(message.data, schema.Event, self._path)
-        self.last = event.id
-        return event
-
-    async def _next(self) -> ServerEvent:
-        while not self._waiting:
-            try:
-                self._waiting = self._decoder.feed(await anext(self._response))
-            except StopAsyncIteration:
-                raise stream_ended() from None
-        return self._waiting.pop(0)
+        return await super().__anext__()
 
 
 class _Hello(msgspec.Struct):

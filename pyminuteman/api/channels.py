@@ -14,7 +14,7 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -289,11 +289,14 @@ class Channels:
     def _give_up(self) -> NoReturn:
         raise no_turn(self._timeout_seconds)
 
-    def lines(self, channel: Channel, path: str) -> Iterator[bytes]:
+    def lines(self, path: str) -> Generator[bytes, None, None]:
         """The lines of an event stream. Its channel counts as one of these while it lasts."""
+        channel = Channel(self._path, self._timeout_seconds)
+        lines = channel.lines(path)
         try:
             self._open.add(channel)
-            yield from channel.lines(path)
+            while line := holding(channel.in_use, lambda: next(lines, b"")):
+                yield line
         finally:
             self._discard(channel)
 

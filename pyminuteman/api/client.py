@@ -8,13 +8,13 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from urllib.parse import quote, urlencode
 
-from pyminuteman._util.locks import holding
-from pyminuteman.api.channels import Channel, Channels, now
-from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable, stream_copied, stream_ended, version_mismatch
+from pyminuteman.api.channels import Channels, now
+from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable, stream_ended, version_mismatch
 from pyminuteman.api.own_source import OwnSource
 
 if TYPE_CHECKING:
@@ -147,21 +147,31 @@ class DaemonClient:
         """Yield the events of ``/v1/events`` until the daemon shuts down.
 
         The first event, of ``kind`` ``hello``, gives the daemon run (``life``) and the ``id`` after which the stream starts.
-        A ``missed`` event stands in for events that are no longer retained.
+        A ``missed`` event stands in for events that are no longer retained. Like any generator, this one has one reader, and is
+        closed once a read has been interrupted.
 
         Args:
             since: Start after this event id; None starts now.
             life: The daemon run that ``since`` belongs to. After a restart, all retained events are sent.
 
         Raises:
-            DaemonUnreachable: The stream broke, was silent for a minute, or an earlier read of it was interrupted.
+            DaemonUnreachable: The stream broke, or was silent for a minute.
             DaemonForbidden: This user has no access.
             DaemonRefused: There are too many streams already.
         """
         query = {} if since is None else {"since": str(since), **({"life": life} if life else {})}
         target = "/v1/events" + ("?" + urlencode(query) if query else "")
-        channel = Channel(self._path, self._timeout_seconds)
-        return _Events(channel, self._channels.lines(channel, target), self._path)
+        kind = ""
+        with closing(self._channels.lines(target)) as lines:
+            for line in lines:
+                name, _, value = line.decode(errors="replace").rstrip("\r\n").partition(": ")
+                if name == "event":
+                    kind = value
+                elif name == "data" and kind == "bye":
+                    return
+                elif name == "data":
+                    yield {"kind": kind, **_parse(value.encode(), self._path)}
+        raise stream_ended()
 
     def _run(self, steps: Steps[T]) -> T:
         from pyminuteman.api import verbs  # noqa: PLC0415
@@ -197,51 +207,6 @@ class DaemonClient:
 
     def _json(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> Any:
         return _parse(self._channels.fetch(method, path, body), self._path)
-
-
-class _Events:
-    """An event stream. It is no generator, which after an interrupt would end as if the daemon had shut down."""
-
-    def __init__(self, channel: Channel, lines: Iterator[bytes], path: Path) -> None:
-        self._channel, self._lines, self._path = channel, lines, path
-        self._is_over = False
-        self._has_failed = False
-
-    def __reduce__(self) -> NoReturn:
-        raise stream_copied()
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> dict[str, Any]:
-        try:
-            return holding(self._channel.in_use, self._next_event)
-        except BaseException:
-            self._has_failed = True  # it may have taken an event that nobody got, even as it gave the lock back
-            self._channel.close()
-            raise
-
-    def close(self) -> None:
-        """End the stream."""
-        self._is_over = True
-        self._channel.close()
-
-    def _next_event(self) -> dict[str, Any]:
-        if self._is_over:
-            raise StopIteration
-        if self._has_failed:
-            raise DaemonUnreachable("an earlier read of this event stream did not finish; open a new one with since=")
-        kind = ""
-        for line in self._lines:
-            name, _, value = line.decode(errors="replace").rstrip("\r\n").partition(": ")
-            if name == "event":
-                kind = value
-            elif name == "data" and kind == "bye":
-                self._is_over = True
-                raise StopIteration
-            elif name == "data":
-                return {"kind": kind, **_parse(value.encode(), self._path)}
-        raise stream_ended()
 
 
 def _parse(body: bytes, path: Path) -> Any:

@@ -11,7 +11,7 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
@@ -134,22 +134,14 @@ def test_a_signal_handler_may_use_the_client(kind: str, handler: Callable[[Daemo
     at_every_point(attempt, step=23)
 
 
-def test_an_interrupted_stream_neither_skips_an_event_nor_seems_to_end(running: Running) -> None:
+def test_a_new_stream_goes_on_where_an_interrupted_one_stopped(running: Running) -> None:
     def attempt(point: int) -> bool:
-        texts = []
-
-        def read() -> None:
-            for event in events:
-                texts.append(event["text"])
-                break
-
         with new_client(running) as client:
             events = client.events(since=0)
-            next(events)
-            was_reached = interrupted_at(point, read)
-            with suppress(DaemonUnreachable):
-                read()
-                assert texts in (["first"], ["first", "second"])
+            hello = next(events)
+            was_reached = interrupted_at(point, partial(next, events))
+            again = client.events(since=hello["id"], life=hello["life"])
+            assert [event.get("text") for event in islice(again, 3)] == [None, "first", "second"]
         return was_reached
 
     at_every_point(attempt, step=2)
@@ -203,7 +195,7 @@ def test_copies_of_clients_work(copied: Callable[[Any], Any], running: Running) 
         with copied(client) as second:
             second.set_vips([WEB])
         gets_its_own_answer(client)
-        with pytest.raises(TypeError, match="event stream cannot be copied"):
+        with pytest.raises(TypeError, match="generator"):
             copied(client.events())
 
 
