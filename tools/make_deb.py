@@ -72,13 +72,15 @@ _TRIGGERS: Final = "interest-noawait /usr/bin/python3\n"
 # Releases before 0.9.0 have a file in /usr/lib/sysctl.d, and their postinst restarts systemd-sysctl and systemd-modules-load.
 # Neither that nor systemd's trigger restarts a masked unit. Both may run after our last script, so a transient unit removes the
 # mask. It waits for the lock that apt or dpkg holds until it ends (dpkg's frontend-api.txt).
+# The command has no semicolon, because systemd 252 puts a backslash before one when it reloads a transient unit.
 _MASK: Final = """
 mask_until_dpkg_ends() {
     [ -d /run/systemd/system ] && [ ! -e "/run/systemd/system/$1" ] || return 0
     systemd-run --quiet --collect --description="Keep $1 masked while minuteman is replaced" \\
         --property="ExecStartPre=/bin/systemctl mask --runtime $1" \\
         --property="ExecStopPost=/bin/systemctl unmask --runtime $1" \\
-        /usr/bin/python3 -I -c 'import fcntl; fcntl.lockf(open("/var/lib/dpkg/lock-frontend"), fcntl.LOCK_SH)' || true
+        /usr/bin/python3 -I -c 'import fcntl
+fcntl.lockf(open("/var/lib/dpkg/lock-frontend"), fcntl.LOCK_SH)' || true
 }
 """
 _PREINST: Final = f"""#!/bin/sh
