@@ -1,6 +1,7 @@
 """Within two minutes, a source has its registry's present state, or its status says why not.
 
 The doubles run on the virtual clock, with default settings. The tests with real servers shorten the intervals.
+A restart of the registry must also cost no connection. ``kernel/test_registry_restarts.py`` shows that with real clients.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from pyminuteman.etcd.client import EtcdClient, EtcdCredentials
 from pyminuteman.etcd.errors import EtcdError
 from pyminuteman.etcd.mirror import PrefixMirror
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions
+from pyminuteman.membership import MembershipConfig
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.sources.consul import audit
 from pyminuteman.sources.consul.source import ConsulSource
@@ -29,6 +31,8 @@ from pyminuteman.sources.docker import listening
 from pyminuteman.sources.etcd import EtcdSource
 from pyminuteman.testing.http_double import Reply, Request
 from tests.contracts.registries import HOST, REGISTRIES, Consul, Document, Etcd, Kubernetes, Proxy, Registry, entry, send_json
+from tests.controller.kernel_rig import Rig
+from tests.controller.virtual_cluster import open_cluster
 from tests.sources.unix_server import collecting, serving
 from tests.support.consul_server import real_consul
 from tests.support.etcd import needs_etcd, own_etcd, put
@@ -158,6 +162,36 @@ async def test_a_server_that_is_filled_anew_up_to_the_same_version_is_read_again
         await reinstall(read, NEW)
         await read.has(NEW)
         await read.is_good()
+
+
+@pytest.mark.heavy
+@every_registry
+@on_virtual_clock
+async def test_a_restart_of_the_registry_takes_no_backend_out_on_either_host(kind, tmp_path) -> None:
+    async def keeps_its_backends(seconds: int) -> None:
+        for _ in range(4 * seconds):
+            await trio.sleep(0.25)
+            assert [node.kernel.weights() for node in cluster.nodes] == [{1: 1}, {1: 1}]
+
+    async with reading(kind(), tmp_path) as read, open_cluster() as cluster:
+        cluster.config = MembershipConfig(heartbeat_interval_seconds=2)
+        for _ in range(2):
+            source = read.registry.source("http://registry.invalid", HttpOptions(unix_socket=tmp_path / "proxy.sock"))
+            await cluster.start(source, Rig(max_loss_percent=100))  # the guard must not be what saves them
+        await soon(lambda: all(node.kernel.weights() for node in cluster.nodes))
+        read.proxy.is_stalled = True
+        read.proxy.cut()
+        await keeps_its_backends(25)
+        read.proxy.is_stalled = False
+        read.registry.lose_leader(read.proxy)  # it answers before it is ready
+        read.proxy.cut()
+        await keeps_its_backends(15)
+        assert all(node.source.status.failures for node in cluster.nodes)
+        read.registry.has_leader = True
+        with trio.fail_after(LIMIT_SECONDS):
+            while any(node.source.status.failures for node in cluster.nodes):
+                await keeps_its_backends(1)
+        await keeps_its_backends(5)
 
 
 @pytest.mark.parametrize("kind", [Consul, Etcd, Kubernetes])

@@ -31,7 +31,20 @@ from pyminuteman.testing.kubernetes_server import ADMIN, KubernetesServer, why_n
 from tests.sources.support import SteadyClock, reading, record_failures, settled, steady_clock
 from tests.support.documents import typed
 from tests.support.gate import open_gate
-from tests.support.kubernetes_clusters import PAGE, Cluster, DoubleCluster, Hand, Json, RealCluster, block, endpoints, service
+from tests.support.kubernetes_clusters import (
+    PAGE,
+    Cluster,
+    DoubleCluster,
+    Hand,
+    Json,
+    RealCluster,
+    block,
+    endpoints,
+    path_of,
+    service,
+    versioned,
+)
+from tests.support.registry_site import HOSTS, REGISTRY, SERVER_PORT, VIP, open_site
 from tests.support.waiting import until_async
 
 __all__ = ["steady_clock"]
@@ -174,6 +187,30 @@ async def test_an_api_server_outage_keeps_the_last_state(cluster: Cluster) -> No
         await until_async(lambda: source.status.failures == 0)
         await hand.write(endpoints("web", {"10.244.0.5": "unready"}))
         await comes(states, {KEY: ["10.244.0.5:8080*0"]})
+
+
+@pytest.mark.kernel(timeout=900)
+@pytest.mark.skipif("PMM_KUBERNETES" not in os.environ, reason="it takes minutes, so only make test-kubernetes runs it")
+def test_a_restart_of_the_api_server_fails_no_connection(tmp_path: Path) -> None:
+    on_the_network = "--bind-address=0.0.0.0", "--advertise-address=127.0.0.1"  # the certificate is for the second
+    with (
+        open_site(tmp_path) as site,
+        site.namespaces.inside(REGISTRY),
+        KubernetesServer(tmp_path, extra=on_the_network) as server,
+    ):
+        pods = endpoints("web", {site.address(host): "ready" for host in HOSTS}, port=SERVER_PORT)
+        for written in (service("web", externalIPs=[VIP]), pods):
+            server.ask("POST", path_of(written, RealCluster.slices), versioned(written, RealCluster.slices))
+        (tmp_path / "token").write_text(ADMIN)
+        url = server.url.replace("127.0.0.1", site.address(REGISTRY))
+        site.start_servers()
+        site.start_daemons(dict.fromkeys(HOSTS, f"kubernetes:{url}?insecure=yes&token-file={tmp_path}/token"))
+        server.stop()
+        site.wait_for_sources(*HOSTS, is_failing=True)
+        server.launch()
+        server.wait_ready()
+        site.wait_for_sources(*HOSTS, is_failing=False)
+        site.expect_both_servers()
 
 
 @pytest.mark.trio

@@ -1,7 +1,7 @@
 """Runs the tasks of a real agent, in place of Mesos's own executors, which its package lacks.
 
 It follows Mesos's "Executor HTTP API". A task is a socket on its first port, which answers each connection with the task's id.
-Health checks are not run: the scheduler sends their results as messages. The executor ends with its agent.
+Health checks are not run: the scheduler sends their results as messages. The tasks outlive a restart of their agent.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import socket
 import threading
 import time
 import uuid
+from collections.abc import Iterator
+from typing import Any
 
 
 def call(kind: str, body: object) -> http.client.HTTPResponse:
@@ -27,6 +29,8 @@ def call(kind: str, body: object) -> http.client.HTTPResponse:
     agent = http.client.HTTPConnection(os.environ["MESOS_AGENT_ENDPOINT"])
     agent.request("POST", "/api/v1/executor", json.dumps(message), {"Content-Type": "application/json"})
     response = agent.getresponse()
+    if response.status in {404, 503}:
+        raise ConnectionError("the agent is still starting")
     assert response.status in {200, 202}, response.read()
     return response
 
@@ -50,11 +54,22 @@ def serve(listener: socket.socket, task_id: str) -> None:
                 connection.sendall(task_id.encode())
 
 
+def events() -> Iterator[dict[str, Any]]:
+    """Those of the agent, and of its successors. They end when there has been no agent for a minute."""
+    deadline = time.perf_counter() + 60
+    while time.perf_counter() < deadline:
+        with contextlib.suppress(OSError, http.client.HTTPException), call("SUBSCRIBE", {}) as stream:
+            try:
+                while length := stream.readline():  # in RecordIO, a line with its length precedes each record
+                    yield json.loads(stream.read(int(length)))
+            finally:
+                deadline = time.perf_counter() + 60
+        time.sleep(0.2)
+
+
 def main() -> None:
     listeners: dict[str, socket.socket] = {}
-    events = call("SUBSCRIBE", {})
-    while length := events.readline():  # in RecordIO, a line with its length precedes each record
-        event = json.loads(events.read(int(length)))
+    for event in events():
         if event["type"] == "LAUNCH":
             task = event["launch"]["task"]
             task_id = task["task_id"]["value"]

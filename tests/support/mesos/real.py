@@ -60,7 +60,7 @@ class RealCluster:
         self._scheduler.set_health(task, is_healthy=is_healthy)
 
     def power_off(self, agent: int) -> None:
-        """The link goes first, so that other hosts notice only silence. The tasks end with the agent."""
+        """The link goes first, so that other hosts notice only silence."""
         self._namespaces.take_down([agent])
         self._stop(agent)
 
@@ -68,23 +68,25 @@ class RealCluster:
         self._scheduler.wait_for(task, state="TASK_UNREACHABLE")
 
     def restart_master(self) -> None:
-        self._stop(MASTER)
-        self._start_master()
+        with self.stopped(MASTER):
+            pass
+
+    @contextlib.contextmanager
+    def stopped(self, host: int) -> Iterator[None]:
+        """Kill the master or an agent, and start it again afterwards. Tasks go on running."""
+        self._stop(host)
+        yield
+        if host == MASTER:
+            self._start_master()
+        else:
+            self._start_agent(host)
 
     def start(self) -> None:
         if not _DESCRIPTORS.exists():  # Mesos's launcher reads it, and a guest has no udev to create it
             _DESCRIPTORS.symlink_to("/proc/self/fd")
         self._start_master()
         for agent in AGENTS:
-            flags = {
-                "hostname": AGENT_HOSTNAME,
-                "launcher": "posix",  # the default one would create cgroups
-                "launcher_dir": str(PROGRAM.parent),
-                "runtime_dir": str(self._home(agent) / "run"),
-                "fetcher_cache_dir": str(self._home(agent) / "fetched"),
-                "resources": "cpus:1;mem:1000;disk:1000;ports:[31000-32000]",
-            }
-            self._start(agent, ["agent", f"{self.address(MASTER)}:{_MASTER_PORT}"], flags)
+            self._start_agent(agent)
 
     def close(self) -> None:
         """End Mesos, and print the end of its logs, which pytest shows if the test has failed."""
@@ -104,6 +106,18 @@ class RealCluster:
     def _start_master(self) -> None:
         self._start(MASTER, ["master"], _MASTER_FLAGS | {"hostname": self.address(MASTER)})
         self._scheduler.subscribe()
+
+    def _start_agent(self, agent: int) -> None:
+        flags = {
+            "hostname": AGENT_HOSTNAME,
+            "launcher": "posix",  # the default one would create cgroups
+            "executor_reregistration_timeout": "6secs",  # a restarted agent kills slower executors, by default after 2 s
+            "launcher_dir": str(PROGRAM.parent),
+            "runtime_dir": str(self._home(agent) / "run"),
+            "fetcher_cache_dir": str(self._home(agent) / "fetched"),
+            "resources": "cpus:1;mem:1000;disk:1000;ports:[31000-32000]",
+        }
+        self._start(agent, ["agent", f"{self.address(MASTER)}:{_MASTER_PORT}"], flags)
 
     def _start(self, host: int, words: list[str], flags: Mapping[str, str]) -> None:
         home = self._home(host)
