@@ -681,3 +681,22 @@ def test_an_internal_network_is_named_as_the_cause(published: dict[str, Any]) ->
     drivers = network_drivers([{"Id": "n0", "Name": "back", "Driver": "bridge", "Internal": True}])
     state = ContainerVIPs().state([container(published=published)], HostNetwork(("10.0.0.5",), drivers))
     assert "only on an internal network" in reasons(state)
+
+
+@pytest.mark.parametrize(
+    ("history", "weight"),
+    [
+        ("starting unhealthy", 0),
+        ("starting unhealthy unhealthy", 0),
+        ("starting healthy unhealthy", 1),
+        ("starting unhealthy healthy unhealthy", 1),
+        ("healthy starting unhealthy", 1),
+        ("unhealthy", 1),
+    ],
+)
+def test_a_container_that_has_never_been_healthy_is_no_last_resort(history: str, weight: int) -> None:
+    known, vips = Containers(), ContainerVIPs()
+    vips.lists_unhealthy = True
+    for status in history.split():
+        known.take("id-web", container(state={"Health": {"Status": status}}))
+    assert [backend.weight for backend in vips.state(known, HERE).vips[0].backends] == [weight]

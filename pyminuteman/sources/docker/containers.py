@@ -99,6 +99,7 @@ class Container:
         started_at: Seconds since 1970 by the engine's clock; 0 when that is not known.
         stop_signal: The signal that ``docker stop`` sends.
         stop_seconds: How long ``docker stop`` then waits; infinite if it never kills.
+        has_never_passed: It was seen to turn unhealthy without having been healthy since its start.
     """
 
     id: str
@@ -112,6 +113,7 @@ class Container:
     started_at: float = 0.0
     stop_signal: int = int(signal.SIGTERM)
     stop_seconds: float = _STOP_SECONDS
+    has_never_passed: bool = False
 
     @property
     def takes_connections(self) -> bool:
@@ -410,7 +412,9 @@ class Containers:
             self.left_out += 1
         else:
             if before is not None and before.started_at == container.started_at:
-                container = replace(container, health=container.health.or_last(before.health))
+                health = container.health.or_last(before.health)
+                has_never_passed = health is Verdict.BAD and (before.health is Verdict.UNKNOWN or before.has_never_passed)
+                container = replace(container, health=health, has_never_passed=has_never_passed)
             self._known[container_id] = container
         return leaving
 

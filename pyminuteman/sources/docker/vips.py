@@ -10,6 +10,7 @@
    bridges, as the mapping does (``Backend.local``). Without such an address, it uses the published port, where a proxy listens.
    The proxy is second best: it accepts connections for a dead container, which then get no second chance.
 6. With ``lists_unhealthy``, an unhealthy container is a halted backup with its weight, which is used only as a last resort.
+   One that has never passed its check keeps weight 0, because it probably has a bad image.
 """
 
 from __future__ import annotations
@@ -202,7 +203,7 @@ class _Claims:
                 claim.containers[at] = container
 
     def _is_last_resort(self, container: Container) -> bool:
-        return self._lists_unhealthy and container.is_unhealthy
+        return self._lists_unhealthy and container.is_unhealthy and not container.has_never_passed
 
     def settle(self, before: Mapping[VIPKey, VIP]) -> SourceState:
         vips = []
