@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import msgpack
 import pytest
 from hypothesis import given, settings
@@ -111,6 +113,23 @@ def test_a_halted_backend_can_resume() -> None:
     assert [one.is_halted for claim in table.all() for one in claim.vip.backends] == [True]
     table.update(ONE, halted, None)
     assert [one.is_halted for claim in table.all() for one in claim.vip.backends] == [False]
+
+
+def test_older_nodes_do_not_take_an_unhealthy_container_for_a_backup() -> None:
+    plain = Backend("10.0.0.1", 8080, weight=0)
+    claim = Claim(VIP(WEB, (replace(plain, weight=3, is_halted=True, backup=True),)), "docker")
+    entries = encode([claim])
+    assert [one.vip for one in told(ClaimTable(), ONE, entries).all()] == [claim.vip]
+    known_to_older = {key: value for key, value in entries.items() if not key.startswith("last-resort/")}
+    assert known_to_older == encode([Claim(VIP(WEB, (plain,)), "docker")])
+
+
+@pytest.mark.parametrize("fields", [{}, {"backup": True}, {"weight": 0, "is_halted": True}])
+def test_a_last_resort_entry_that_is_left_over_changes_nothing(fields) -> None:
+    unhealthy = Backend("10.0.0.1", 8080, is_halted=True, backup=True)
+    vip = VIP(WEB, (Backend("10.0.0.1", 8080, **fields),))
+    entries = encode([Claim(VIP(WEB, (unhealthy,)), "docker")]) | encode([Claim(vip, "docker")])
+    assert [one.vip for one in told(ClaimTable(), ONE, entries).all()] == [vip]
 
 
 def test_a_halt_may_arrive_before_its_claim() -> None:
