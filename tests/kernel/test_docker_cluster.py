@@ -157,7 +157,7 @@ def test_a_server_that_ends_at_once_is_drained_before(stage: DockerStage) -> Non
     engine, places = stage.engines[0], run(stage, "web1", "web2", command=AT_ONCE)
     stage.order(hold=CLIENT, count=4)
     stage.order(begin=CLIENT, rate=RATE)
-    (typed_there,) = typed(ROOT / "docs/sources/docker.md")
+    (typed_there,) = typed(ROOT / "docs/how-to/deploy-with-compose.md", "A server that exits at once")
     words = typed_there.replace("10.0.0.5:32774", places["web1"]).replace(
         "docker stop web", f"{shlex.join(engine.command)} stop web1"
     )
