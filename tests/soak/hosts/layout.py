@@ -4,8 +4,9 @@
     container --- host 1 --+-- direct server
                            +-- outsider
 
+The hosts are twins: their bridges and their containers have the same addresses.
 The server is an ordinary backend. Its replies to a VIP or a container get lost, so it works only with masquerading.
-The direct server also has the VIPs' addresses and routes to the containers, as direct routing and tunnels need.
+The direct server also has the VIPs' addresses and routes to one host's container, as direct routing and tunnels need.
 The outsider is a client without a daemon. It is also everybody's gateway, and forwards nothing.
 """
 

@@ -45,6 +45,16 @@ class Network:
     def reload_firewall(self, host: int) -> None:
         self.run(host, "nft", "-f", "-", text=_FIREWALL)
 
+    def route_direct_replies_to(self, host: int) -> None:
+        """All containers have the same addresses, so the direct server can answer those of only one host at a time."""
+        with self._namespaces.inside(self._layout.direct_server):
+            run_lines(
+                [
+                    f"route replace 172.17.0.0/24 via {address_of(host)}",
+                    f"route replace fd17::/64 via {address_of(host, ipv6=True)}",
+                ]
+            )
+
     def socket_for(self, way: Way) -> socket.socket:
         names = {
             "host": self._namespaces.namespace(way.host),
@@ -69,9 +79,6 @@ class Network:
     def _build_direct_server(self, servers: Servers) -> None:
         lines = ["link set tunl0 up", "link add tunnel6 up type ip6tnl external"]
         lines += [f"address add {address} dev lo preferred_lft 0 nodad" for address in VIP_ADDRESSES]
-        for host in self._layout.hosts:
-            lines.append(f"route add 172.17.{host}.0/24 via {address_of(host)}")
-            lines.append(f"route add fd17:{host}::/64 via {address_of(host, ipv6=True)}")
         lines.append("address add 192.0.2.1 dev tunl0")  # a device without an address fails the check of the source
         with self._namespaces.inside(self._layout.direct_server):
             run_lines(lines)
@@ -81,8 +88,8 @@ class Network:
     def _build_host(self, host: int) -> None:
         def link(device: str, last: int) -> list[str]:
             return [
-                f"address add 172.17.{host}.{last}/24 dev {device}",
-                f"address add fd17:{host}::{last}/64 dev {device} nodad",
+                f"address add 172.17.0.{last}/24 dev {device}",
+                f"address add fd17::{last}/64 dev {device} nodad",
                 f"link set {device} up",
             ]
 
@@ -96,5 +103,5 @@ class Network:
         with self._namespaces.inside(host):
             run_lines([f"link add docker0 type veth peer name eth0 netns {self._container(host)}", *link("docker0", 1)])
         with thread_inside(self._container(host)):
-            run_lines([*link("eth0", 2), f"route add default via 172.17.{host}.1", f"route add default via fd17:{host}::1"])
+            run_lines([*link("eth0", 2), "route add default via 172.17.0.1", "route add default via fd17::1"])
         self.reload_firewall(host)

@@ -94,6 +94,7 @@ class HostSoak(Soak):
 
     def _difference(self, twin: Site, host: int) -> str:
         old, fresh = (kernel_state(site, host) | daemon_state(site, host) for site in (self._stage, twin))
+        self._stage.network.route_direct_replies_to(host)
         lines = wrong_answers(self._stage.network, self._world.edited_ways(host))
         return listing(lines + unlike_twin(old, fresh, self._world.hosts[host].settings))
 
