@@ -75,8 +75,10 @@ def test_no_sanitizer_has_anything_to_report(sanitized: Path) -> None:
         "-m",
         "not kernel",
         "-k",
-        "puppet or packing or misbehaviour or boundary or detectors or gossips or pulse or native or test_connections"
-        " or test_interrupts and not fake",
+        (
+            "puppet or packing or misbehaviour or boundary or detectors or gossips or pulse or native or test_connections"
+            " or test_interrupts and not fake"
+        ),
         *SUITES,
     ]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)

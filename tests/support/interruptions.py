@@ -82,7 +82,7 @@ def at_every_point(attempt: Callable[[int], bool], *, step: int = 1, seed: int =
     """
     if os.environ.get("PMM_EVERY_POINT"):
         step = 1
-    dice = Random(seed)
+    dice = Random(seed)  # noqa: S311 - of a test
     tried = 0
     while True:
         point = 1 + tried * step + dice.randrange(step)
@@ -133,7 +133,7 @@ def working_threads(*calls: Callable[[], object], repeat: bool = True) -> Iterat
             call()
             while repeat and not is_over:
                 call()
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001 - raised again in the main thread
             errors.append(error)
 
     threads = [threading.Thread(target=work, args=[call], daemon=True) for call in calls]
@@ -145,9 +145,9 @@ def working_threads(*calls: Callable[[], object], repeat: bool = True) -> Iterat
         yield
     finally:
         is_over = True
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.perf_counter() + PATIENCE_SECONDS
         for thread in threads:
-            thread.join(max(0, deadline - time.monotonic()))
+            thread.join(max(0, deadline - time.perf_counter()))
         sys.setswitchinterval(interval)
     if errors:
         raise errors[0]
@@ -167,7 +167,7 @@ def under_signals(
 
     That is done ``count`` times, each at a random moment within ``seconds_max``.
     """
-    dice = Random(seed)
+    dice = Random(seed)  # noqa: S311 - of a test
     main = threading.get_ident()
     has_come = False
 
@@ -216,7 +216,7 @@ def in_forked_child(call: Callable[[], object]) -> None:
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
             signal.alarm(PATIENCE_SECONDS)
             call()
-        except BaseException:
+        except BaseException:  # noqa: BLE001 - the child must not return into pytest
             os.write(2, traceback.format_exc().encode())
             os._exit(1)
         os._exit(0)
