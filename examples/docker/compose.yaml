@@ -7,6 +7,12 @@ services:
     scale: 2
     ports: ["80"] # at any free port of the host, where other hosts reach it
     labels: {minuteman.name: web}
+    # docs/how-to/deploy-with-compose.md explains these two.
+    healthcheck:
+      test: wget -qO /dev/null http://127.0.0.1/
+      interval: 10s
+      start_period: 15s
+    stop_grace_period: 30s
 
   client:
     image: busybox
