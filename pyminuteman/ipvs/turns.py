@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -67,8 +68,11 @@ def in_turn(method: _Method) -> _Method:
         turn = self._turn
         lock = turn.lock
         try:
-            if not lock.acquire(timeout=WAIT_SECONDS):
-                raise TableBusy(f"another thread has kept this table for {WAIT_SECONDS:g} s: its callback may wait for you")
+            if not lock.acquire(False):
+                if sys.is_finalizing():  # a daemon thread is frozen by now, and never ends its call
+                    raise TableBusy("the program is ending, and another thread was stopped in a call of this table")
+                if not lock.acquire(timeout=WAIT_SECONDS):
+                    raise TableBusy(f"another thread has kept this table for {WAIT_SECONDS:g} s: its callback may wait for you")
             if turn.is_taken:
                 raise TableBusy("a callback or a signal handler used this table during one of its calls: wait for its end")
             try:
