@@ -159,6 +159,13 @@ def test_entering_another_namespace_needs_the_capability(other: str) -> None:
     assert "Permission denied" in in_a_child(lambda: NetlinkBackend(netns=other))
 
 
+def test_a_forked_child_is_told_which_right_it_needs_to_enter_the_namespace_again(other: str) -> None:
+    with IPVSTable(scope=Scope.everything(), netns=other) as table:
+        answer = in_a_child(table.snapshot)
+    assert answer.startswith(f"{NotPermitted.__name__}: ")
+    assert "CAP_SYS_ADMIN" in answer
+
+
 def test_importing_the_package_loads_no_libnl() -> None:
     script = (
         "import pyminuteman.ipvs, sys; "
