@@ -10,7 +10,7 @@ import re
 
 import pytest
 
-from pyminuteman.api.client_errors import DaemonRefused
+from pyminuteman.api.client_errors import DaemonError, DaemonRefused, client_closed, stream_copied
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.ipvs import AddService, ApplyReport, Plan, Service
 from tests.conftest import ROOT
@@ -65,3 +65,9 @@ def test_an_error_whose_constructor_differs_from_its_args_survives_pickling() ->
     error = pickle.loads(pickle.dumps(DaemonRefused(404, "no_such_backend", "no such backend", "see the list")))  # noqa: S301
     assert (error.status, error.code) == (404, "no_such_backend")
     assert "see the list" in str(error)
+
+
+def test_a_closed_client_and_a_copied_stream_raise_what_programs_catch() -> None:
+    assert isinstance(client_closed(), DaemonError)
+    assert isinstance(client_closed(), RuntimeError)  # as the HTTP library's error was
+    assert isinstance(stream_copied(), TypeError)  # as for anything else that cannot be pickled

@@ -501,3 +501,18 @@ def test_a_keyring_in_another_process_does_not_repeat_nonces(seal, monkeypatch: 
     sealed = seal(parent, b"same")
     monkeypatch.setattr(os, "getpid", lambda: -1)
     assert seal(child, b"same") != sealed
+
+
+def test_an_interrupted_change_of_keys_still_seals_with_the_key_that_it_shows(monkeypatch: pytest.MonkeyPatch) -> None:
+    ring = sealed_ring(A)
+    lane = type(ring._datagrams)
+    hold = lane.hold
+
+    def interrupted(*_arguments: object) -> None:
+        monkeypatch.setattr(lane, "hold", hold)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(lane, "hold", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        ring.replace([B])
+    assert sealed_ring(A, B).open(ring.seal(b"")).key_id == ring.key_ids[0] == B.id

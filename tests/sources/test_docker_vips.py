@@ -683,6 +683,11 @@ def test_an_internal_network_is_named_as_the_cause(published: dict[str, Any]) ->
     assert "only on an internal network" in reasons(state)
 
 
+def test_a_bridge_without_an_address_of_the_host_is_closed_and_not_internal() -> None:
+    options = {"com.docker.network.bridge.inhibit_ipv4": "true"}
+    assert network_drivers([{"Id": "n0", "Name": "back", "Driver": "bridge", "Options": options}])["back"] == "closed"
+
+
 @pytest.mark.parametrize(
     ("history", "weight"),
     [
