@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from math import inf
 
 import pytest
@@ -63,6 +64,47 @@ def test_backups_are_used_only_while_no_ordinary_backend_works(conditions, used)
     table = Table(at(2), at(3), at(8, backup=True), at(9, backup=True))
     assert table.used(**conditions) == used
     assert table.weights() == {2: 1, 3: 1, 8: 0, 9: 0}, "a backup keeps its connections when the others are back"
+
+
+def containers(count, *unhealthy):
+    """The backends 2 to ``count + 1``, of which the source calls some unhealthy."""
+    numbers = range(2, count + 2)
+    return [replace(at(number), is_halted=number in unhealthy, backup=number in unhealthy) for number in numbers]
+
+
+@pytest.mark.parametrize(
+    ("failures", "used"),
+    [([[2], [3]], {3}), ([[3], [2]], {2}), ([[4], [2], [3]], {2, 3}), ([[2], [3, 4, 5]], {3, 4, 5}), ([[2, 3]], {2, 3})],
+)
+def test_if_all_containers_are_unhealthy_the_half_that_was_healthy_last_is_used(failures, used):
+    count, unhealthy = sum(map(len, failures)), []
+    table = Table(*containers(count))
+    table.used()
+    for together in failures:
+        unhealthy += together
+        table.claim(*containers(count, *unhealthy))
+        table.used()
+    assert table.used() == used
+
+
+def test_the_order_of_failures_yields_to_better_evidence():
+    table = Table(*containers(2))
+    for unhealthy in ([], [2], [2, 3]):
+        table.claim(*containers(2, *unhealthy))
+        table.used()
+    assert table.used(ejected=[3]) == table.used(drained=[3]) == {2}
+    assert table.used(drained=[2, 3]) == set()
+    table.claim(*containers(2, 3))
+    assert table.used() == {2}
+    table.claim(*containers(2, 2, 3))
+    assert table.used() == {2}
+
+
+def test_a_node_that_starts_does_not_take_the_order_of_its_news_for_that_of_the_failures():
+    table = Table(*containers(1, 2))
+    table.used()
+    table.claim(*containers(2, 2, 3))
+    assert table.used() == {2, 3}
 
 
 @pytest.mark.parametrize("conditions", [{"unhealthy": [2, 9]}, {"ejected": [2, 9]}])
