@@ -12,6 +12,7 @@ from importlib import import_module
 from itertools import pairwise
 from typing import Any, Final, get_args, get_type_hints
 
+from sphinx.pycode import ModuleAnalyzer
 from sphinx.util.typing import stringify_annotation
 
 from pyminuteman._util.portal.proxies import Proxy
@@ -103,11 +104,13 @@ def _constant(name: str, value: object) -> str:
 
 
 def _proxy_attributes(proxy: type[Proxy]) -> Iterator[str]:
-    """They are generated properties, whose types only the annotations of the class have."""
-    types = inspect.get_annotations(proxy)
+    """Their types stand only in the class's annotations, and so do the descriptions of those that are no properties."""
+    types = {name: kind for name, kind in inspect.get_annotations(proxy).items() if not name.startswith("_")}
+    described = ModuleAnalyzer.for_module(proxy.__module__).find_attr_docs()
     yield f":exclude-members: {', '.join(types)}\n"
     for name, kind in types.items():
-        yield _directive(f"py:attribute:: {name}", f":type: {kind}", "", inspect.getdoc(getattr(proxy, name)), "")
+        text = inspect.getdoc(getattr(proxy, name)) if hasattr(proxy, name) else "\n".join(described[proxy.__name__, name])
+        yield _directive(f"py:attribute:: {name}", f":type: {kind}", "", text, "")
 
 
 def _response_fields(response: type[Struct]) -> Iterator[str]:
