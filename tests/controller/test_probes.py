@@ -339,16 +339,6 @@ def test_a_check_that_has_always_been_silent_counts_once_a_sibling_answers() -> 
     assert (host.states.decision.failing, len(host.times(key(2)))) == ({key(1)}, 1)
 
 
-def test_a_routed_backend_may_listen_on_the_vip_alone() -> None:
-    host = Host(web(**ROUTED))
-    host.answers = {key(1): REFUSED, key(2): REFUSED}
-    host.knows(checks={key(2): bad(REFUSED)})
-    host.run(20)
-    assert host.out() == {}
-    host.knows(has_verdict=lambda _: True)
-    assert host.out() == {2: "unhealthy"}
-
-
 @pytest.mark.parametrize("second_chance", [True, False])
 def test_routed_backends_are_probed_regularly(second_chance: bool) -> None:
     host = Host(web(**ROUTED, second_chance=second_chance))

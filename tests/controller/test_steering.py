@@ -126,6 +126,16 @@ def test_a_restart_keeps_out_a_backend_that_accepts_connections_until_its_check_
     assert host.weights() == {1: 1, 2: 1}
 
 
+@pytest.mark.parametrize(("forward", "weight"), [(ForwardingMethod.MASQUERADE, 1), (ForwardingMethod.ROUTE, 0)])
+def test_a_new_backend_waits_for_the_default_check_only_if_it_has_no_second_chance(forward, weight) -> None:
+    host = Watcher(web(1, forward=forward), default="syn")
+    host.checked({1: PASSES})
+    host.claim(web(2, forward=forward))
+    assert host.weights() == {1: 1, 2: weight}
+    host.checked({1: PASSES, 2: PASSES})
+    assert host.weights() == {1: 1, 2: 1}
+
+
 def test_nothing_is_probed_from_another_namespace_than_that_of_the_clients() -> None:
     host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="", kernel={1: 1, 2: 0}, is_beside_clients=False)
     host.run(10)

@@ -21,6 +21,7 @@ from pyminuteman.controller.backends.hosts import HostStates
 from pyminuteman.controller.backends.knowledge import Knowledge
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.records import DEAD_SECONDS, BackendProbes
+from pyminuteman.controller.backends.routed import unlike_their_siblings
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.shared_results import Pair
 from pyminuteman.controller.backends.suspects import Grades, Suspects
@@ -64,6 +65,7 @@ class Grader:
         self._replicas: set[Pair] = set()
         self._timing_out: set[BackendKey] = set()
         """The backends whose default check fails in a way that overload can explain too."""
+        self._unlike_siblings: set[Pair] = set()
         self._good_siblings: dict[tuple[VIPKey, int], bool] = {}
         """By VIP and address family, within one decision. Each failing backend would search its VIP again."""
 
@@ -77,6 +79,7 @@ class Grader:
         yield from self._follow_checks(previous, now)
         self._replicas = roles.possible_replicas(known.of_vips, self._table)
         yield from self._watch(previous, now)
+        self._unlike_siblings = yield from unlike_their_siblings(self._draft, self._failing)
         grades = yield from self._grade_all(previous, now)
         cuts = self._cuts.decide(known, hosts, grades, previous.cuts, now)
         self._probes.keep_hosts(hosts.probed.keys() | self._witnesses.probed)
@@ -266,6 +269,7 @@ class Grader:
         keys = {*self._failing, *self._timing_out, *self._hosts.dead_without_daemon}
         pairs += ((vip, key) for key in keys for vip in self._table.vips_with(key))
         pairs += self._reports
+        pairs += self._unlike_siblings
         pairs += (pair for pair in self._known.local.lagging if pair[0] in self._table.vips_with(pair[1]))
         pairs += (pair for pair, found in self._known.of_vips.items() if found.verdict is Verdict.BAD)
         troubled: dict[VIPKey, set[BackendKey]] = {}
@@ -289,6 +293,7 @@ class Grader:
             is_tcp=vip.key.protocol is Protocol.TCP,
             is_udp=vip.key.protocol is Protocol.UDP,
             is_routed=is_routed(vip),
+            is_unlike_siblings=pair in self._unlike_siblings,
             is_interchangeable=are_interchangeable(vip.settings),
             check=Verdict.UNKNOWN if check is None else check.verdict,
             has_own_check=pair in known.of_vips,

@@ -59,6 +59,7 @@ class Evidence(NamedTuple):
 
     Attributes:
         is_routed: Whether its replies bypass this host. It may then listen on the VIP's address alone.
+        is_unlike_siblings: Whether it is routed and has never answered at its own address, although a sibling does.
         is_interchangeable: Whether its clients would be served as well by any other backend of the VIP.
         check: The verdict of the VIP's own check if ``has_own_check``, and otherwise that of this node's default check.
         default_failure: How it fails this node's default check, if that is proof.
@@ -79,6 +80,7 @@ class Evidence(NamedTuple):
     is_tcp: bool = True
     is_udp: bool = False
     is_routed: bool = False
+    is_unlike_siblings: bool = False
     is_interchangeable: bool = True
     check: Verdict = Verdict.UNKNOWN
     has_own_check: bool = False
@@ -114,6 +116,9 @@ def grade(evidence: Evidence) -> Grade:
     if of_checks is Trouble.ACCUSED and of_probes is Trouble.SILENT:
         of_probes = Trouble.NONE  # it is the same silence, and the check is the better explanation
     trouble = max(of_checks, of_probes, _of_host(evidence), _OF_LAG[evidence.lag], evidence.admission)
+    if evidence.is_unlike_siblings:
+        # It may be stopped, or listen on the VIP alone. As a mere doubt, it is used again as soon as its siblings fail.
+        trouble = max(trouble, Trouble.NEVER_ANSWERED)
     if not _moves_clients(trouble, evidence):
         has_hiccups = evidence.probes is not None and evidence.probes.hiccups > 0  # they still show that the VIP is overloaded
         return Grade(Trouble.STRAINED if has_hiccups else Trouble.NONE, is_unhealthy=False, is_excused=True)
@@ -127,8 +132,8 @@ def _moves_clients(trouble: Trouble, evidence: Evidence) -> bool:
     """
     if evidence.is_interchangeable:
         return True
-    if trouble >= Trouble.UNPROVEN:
-        return True  # that is more than a doubt
+    if trouble >= Trouble.NEVER_ANSWERED:
+        return True  # no pause explains that
     if evidence.is_host_away and evidence.siblings.have_live_host:
         return True
     if min(trouble, evidence.before) >= Trouble.FLAPPING:
