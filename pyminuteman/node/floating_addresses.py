@@ -143,12 +143,12 @@ class FloatingAddresses:
 
     def _doubted(
         self, services: Mapping[ServiceKey, FloatingService], in_kernel: frozenset[ServiceKey]
-    ) -> dict[ServiceKey, bool]:
+    ) -> dict[ServiceKey, FloatingService]:
         doubted = {}
         for key, service in services.items():
             is_broken_elsewhere = any(name_of(key) in peer.role.fitness.broken for peer in self._peers[key.address].running)
             if key in in_kernel and (is_broken_elsewhere or not service.has_working_backend):
-                doubted[key] = service.has_working_backend
+                doubted[key] = service
         return doubted
 
     def _ways(self, services: Mapping[ServiceKey, FloatingService]) -> dict[ServiceKey, Way]:

@@ -9,6 +9,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.ipvs import ForwardingMethod, ServiceKey
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.resolution import Resolution
 
 _BACKENDS_MAX: Final = 4
 
@@ -19,10 +20,12 @@ class FloatingService(NamedTuple):
     Attributes:
         has_working_backend: Weights do not tell that, because a service whose backends all fail keeps using them.
         backends: Some of the backends whose replies pass this host, in use or not.
+        routed_backends: Some of the backends whose replies bypass this host. Those in use come first.
     """
 
     has_working_backend: bool
     backends: frozenset[Endpoint]
+    routed_backends: tuple[Endpoint, ...] = ()
 
 
 def services_at(addresses: Collection[str], state: DesiredState) -> dict[ServiceKey, FloatingService]:
@@ -37,9 +40,20 @@ def services_at(addresses: Collection[str], state: DesiredState) -> dict[Service
             is_in_use = any(row.weight for row in rows)
             masqueraded = sorted(Endpoint(row.address, row.port) for row in rows if row.forward is ForwardingMethod.MASQUERADE)
             found[service.key] = FloatingService(
-                is_in_use and not resolution.failed_open, frozenset(masqueraded[:_BACKENDS_MAX])
+                has_working_backend=is_in_use and not resolution.failed_open,
+                backends=frozenset(masqueraded[:_BACKENDS_MAX]),
+                routed_backends=_routed_backends(service.key, resolution),
             )
     return found
+
+
+def _routed_backends(key: ServiceKey, resolution: Resolution) -> tuple[Endpoint, ...]:
+    if resolution.vip.settings.forward is ForwardingMethod.MASQUERADE:
+        return ()
+    out = {exclusion.backend for exclusion in resolution.exclusions}
+    backends = [backend.key for backend in resolution.vip.backends if backend.family == key.family]
+    backends.sort(key=out.__contains__)
+    return tuple(Endpoint(backend.address, backend.port) for backend in backends[:_BACKENDS_MAX])
 
 
 def name_of(key: ServiceKey) -> str:

@@ -87,7 +87,7 @@ def test_a_service_that_fails_open_has_no_working_backend() -> None:
         VIP.tcp("192.0.2.10", 80, [good, bad]),
         VIP.tcp("192.0.2.10", 81, [bad]),
         VIP.tcp("192.0.2.10", 82, []),
-        VIP.tcp("192.0.2.10", 8080, [good], VIPSettings(forward=ForwardingMethod.ROUTE)),
+        VIP.tcp("192.0.2.10", 8080, [bad, good], VIPSettings(forward=ForwardingMethod.ROUTE)),
         VIP.tcp("198.18.0.1", 80, [good]),
     ]
     conditions = Conditions(
@@ -99,7 +99,7 @@ def test_a_service_that_fails_open_has_no_working_backend() -> None:
         ServiceKey.tcp("192.0.2.10", 80): FloatingService(True, frozenset({first, second})),
         ServiceKey.tcp("192.0.2.10", 81): FloatingService(False, frozenset({second})),
         ServiceKey.tcp("192.0.2.10", 82): FloatingService(False, frozenset()),
-        ServiceKey.tcp("192.0.2.10", 8080): FloatingService(True, frozenset()),
+        ServiceKey.tcp("192.0.2.10", 8080): FloatingService(True, frozenset(), (first, second)),
     }
 
 
