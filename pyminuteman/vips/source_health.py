@@ -6,18 +6,25 @@ healthy last: one that failed while the others passed is broken, whereas the che
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from pyminuteman.vips.choice import Choice
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 
 FailureOrder = Mapping[BackendKey, int]
-"""A number for each unhealthy backend, which is greater for a later failure. It is 0 if this node has not seen it fail."""
+"""A number for a backend, which is greater for a later failure. It is 0 or missing if this node has not seen it work."""
 
 
 def is_unhealthy(backend: Backend) -> bool:
     """Whether it fails its source's health check."""
     return backend.is_halted and backend.backup and backend.weight > 0
+
+
+def order_at_start(vip: VIP, in_use: Iterable[BackendKey]) -> FailureOrder:
+    """The order of failures after a restart: the backends that the kernel had in use were healthy last."""
+    if not any(map(is_unhealthy, vip.backends)):
+        return {}
+    return dict.fromkeys(in_use, 1)
 
 
 def order_after(order: FailureOrder, before: VIP, vip: VIP) -> FailureOrder:
@@ -34,8 +41,8 @@ def healthy_last(choice: Choice, order: FailureOrder) -> Choice:
     """Narrow a choice of only unhealthy backends to their later half, rounded up. Those that failed together stay together."""
     if not choice.used:
         return choice
-    if any(candidate.backend.key not in order for candidate in choice.used):
+    if not all(is_unhealthy(candidate.backend) for candidate in choice.used):
         return choice
-    places = sorted(order[candidate.backend.key] for candidate in choice.used)
+    places = sorted(order.get(candidate.backend.key, 0) for candidate in choice.used)
     middle = places[len(places) // 2]
-    return choice._replace(used=[candidate for candidate in choice.used if order[candidate.backend.key] >= middle])
+    return choice._replace(used=[candidate for candidate in choice.used if order.get(candidate.backend.key, 0) >= middle])

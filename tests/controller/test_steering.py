@@ -136,6 +136,18 @@ def test_a_new_backend_waits_for_the_default_check_only_if_it_has_no_second_chan
     assert host.weights() == {1: 1, 2: 1}
 
 
+@pytest.mark.parametrize("is_second_healthy", [True, False])
+def test_a_restart_uses_the_unhealthy_container_that_was_healthy_last(is_second_healthy) -> None:
+    first, second = (replace(backend(number), is_halted=True, backup=True) for number in (1, 2))
+    host = Watcher(VIP(WEB, (first, backend(2) if is_second_healthy else second)), default="", kernel={1: 0, 2: 1})
+    host.claim(VIP(WEB, (first, second)))
+    host.run(5)
+    assert host.weights() == {1: 0, 2: 1}
+    host.claim(VIP(WEB, (backend(1), second)))
+    host.run(5)
+    assert host.weights() == {1: 1, 2: 0}
+
+
 def test_nothing_is_probed_from_another_namespace_than_that_of_the_clients() -> None:
     host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="", kernel={1: 1, 2: 0}, is_beside_clients=False)
     host.run(10)
