@@ -12,6 +12,7 @@ from pyminuteman.api.problems import problems
 from pyminuteman.controller.backends.shared_results import VIPVerdict
 from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.status.snapshot import Observation
+from pyminuteman.ipvs import ForwardingMethod
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceProblem, SourceState, SourceStatus
 from pyminuteman.vips.claims import Claim
@@ -68,6 +69,32 @@ def test_preferring_a_tag_that_this_node_lacks_is_a_problem() -> None:
         f"{WEB}: prefer = 'zone' has no effect here. Add that tag to node.tags"
     ]
     assert texts("prefer", claiming(VIPSettings(prefer="rack"))) == []
+
+
+ON_NODES = Backend("10.0.0.1", 80), Backend("10.0.0.2", 80)
+
+
+@pytest.mark.parametrize(
+    ("pool", "settings", "bounces"),
+    [
+        (ON_NODES, {}, True),
+        (ON_NODES, {"forward": ForwardingMethod.TUNNEL, "scheduler": "sh"}, True),
+        (ON_NODES, {"prefer": "rack"}, True),
+        (ON_NODES, {"forward": ForwardingMethod.MASQUERADE}, False),
+        (ON_NODES, {"scheduler": "mh"}, False),
+        (ON_NODES, {"scheduler": "fo"}, False),
+        (ON_NODES, {"prefer": "host"}, False),
+        ((ON_NODES[0], replace(ON_NODES[1], backup=True)), {}, False),
+        ((ON_NODES[0], replace(ON_NODES[1], weight=0)), {}, False),
+        ((ON_NODES[0], Backend("192.0.2.1", 80)), {}, False),  # another address of the same node
+        ((ON_NODES[0], Backend("10.0.0.8", 80), Backend("10.0.0.9", 80)), {}, False),
+    ],
+)
+def test_routed_servers_on_several_nodes_are_a_problem_unless_the_nodes_agree(pool, settings, bounces) -> None:
+    table = DesiredTable()
+    table.replace([Claim(VIP(WEB, pool, VIPSettings(**{"forward": ForwardingMethod.ROUTE, **settings})))])
+    found = texts("routing", observation(desired=table.refresh(lambda _: Reach.UP)))
+    assert [text.endswith('scheduler = "mh", or prefer = "host"') for text in found] == [True] * bounces
 
 
 def test_the_kept_claims_of_a_dead_node_are_one_problem() -> None:

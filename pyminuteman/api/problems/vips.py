@@ -12,12 +12,14 @@ from pyminuteman.api.problems.wording import LISTED_MAX, Found, forget_command, 
 from pyminuteman.api.vip_state import is_failure, vip_state
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.health.results import Obstacle
-from pyminuteman.membership.effects import MemberStatus
+from pyminuteman.ipvs import ForwardingMethod
+from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import Backend, BackendKey, VIPKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal, RefusalReason
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
+from pyminuteman.vips.slow_start import kernel_scheduler
 from pyminuteman.vips.state_times import VIPTimes
 
 _REMEDIES: Final = {
@@ -104,6 +106,7 @@ def of_claims(observation: Observation) -> Found:
         yield "unaddressed", f"{name} has no address: {why}. See names.ipv4_range and names.ipv6_range"
     yield from _missing_tags(observation)
     yield from _without_ops(observation)
+    yield from _bouncing(observation)
     yield from _publishing(observation)
 
 
@@ -175,6 +178,34 @@ def _without_ops(observation: Observation) -> Found:
     for text in texts[:LISTED_MAX]:
         yield "ops", text
     yield from rest("ops", len(texts), "VIPs are served without their flag ops")
+
+
+def _bouncing(observation: Observation) -> Found:
+    """Routed VIPs whose servers are nodes. A packet keeps the VIP's address, so the server's own IPVS balances it again."""
+    routed = [key for key, resolution in observation.desired.resolutions.items() if _may_bounce(resolution.vip.settings)]
+    nodes = observation.nodes_by_address() if routed else {}
+    bouncing = [key for key in routed if _has_two_nodes(observation.desired.resolutions[key].vip, nodes)]
+    if bouncing:
+        text = (
+            f"{abbreviate(bouncing)}: several routed backends are on nodes, which balance each connection again "
+            'and may send it to and fro. Give the VIP scheduler = "mh", or prefer = "host"'
+        )
+        yield "routing", text
+
+
+def _may_bounce(settings: VIPSettings) -> bool:
+    if settings.forward is ForwardingMethod.MASQUERADE:
+        return False
+    if settings.prefer == "host":
+        return False  # a node keeps what it gets
+    return kernel_scheduler(settings) not in {"mh", "fo"}  # with these, all nodes choose the same backend
+
+
+def _has_two_nodes(vip: VIP, nodes: Mapping[str, Record]) -> bool:
+    """Whether backends on two nodes can be in use at once. A backup is never used beside an ordinary backend."""
+    on_nodes = [backend for backend in vip.backends if backend.weight and backend.address in nodes]
+    places = {(backend.backup, nodes[backend.address].id) for backend in on_nodes}
+    return any(count > 1 for count in Counter(is_backup for is_backup, _ in places).values())
 
 
 def _ejections(observation: Observation) -> Found:
