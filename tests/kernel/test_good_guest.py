@@ -172,6 +172,22 @@ def test_adoption_changes_nothing_at_an_address_of_others(new_site: Callable[...
     until(lambda: "as before not masqueraded: tcp 11.0.0.2:80" in json.dumps(site.cluster.ask(HOST, "/v1/status")["host"]))
 
 
+def test_a_standby_that_lacks_the_address_reaches_its_own_server(new_site: Callable[..., Site]) -> None:
+    site = new_site({"host.announce": "none"})
+    if site.engine != "nft":
+        pytest.skip("iptables cannot route a packet again after IPVS has changed it")
+    site.mirror(HOST, 8080)
+    for version, address in VIPS.items():
+        site.ip(HOST, f"route add {address} via {site.address(FIRST, version)}")
+        site.claim(version, 8080, (HOST,))
+    site.start()
+    for address in VIPS.values():
+        until(lambda address=address: site.ask(HOST, address, 8080, 3)[1], site.rules)
+    site.load(site.rules())  # a saved ruleset loads again
+    assert all(site.ask(HOST, address, 8080)[1] for address in VIPS.values())
+    assert not any(address in site.run(HOST, "ip", "address") for address in VIPS.values())
+
+
 def test_a_daemon_on_an_untidy_host(new_site: Callable[..., Site]) -> None:
     site = new_site({"ipvs.adopt": "desired"})
     # As an earlier release leaves them, with a service of `vips apply` and one of somebody else.
