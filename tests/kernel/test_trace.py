@@ -158,6 +158,35 @@ def test_a_backend_on_this_host_needs_the_address_of_its_vip(own_host: TracedHos
     assert "dev minuteman" in host.assert_fixed(version, HOST, "address")["fix"]
 
 
+def test_a_host_is_not_told_to_take_an_address_that_another_machine_may_hold(own_host: TracedHost) -> None:
+    host = own_host
+    host.serve(HOST, 4, PORT)
+    on_lan = host.address(SECOND, 4)
+    host.type(f"ipvsadm -A -t {on_lan}:80; ipvsadm -a -t {on_lan}:80 -r {host.backend(4, HOST)} -m")
+    reports = [host.trace(f"{on_lan}:80")]
+    host.type(f"ipvsadm -d -t {PLACES[4]} -r {host.backend(4)}; ipvsadm -a -t {PLACES[4]} -r {host.backend(4, HOST)} -m")
+    host.type("ip link del minuteman; ip route replace default dev eth0")
+    reports.append(host.trace(PLACES[4]))
+    for report in reports:
+        lost = report["connections"][0]
+        assert (lost["step"], "do not add it here" in lost["fix"]) == ("address", True), report
+
+
+@versions
+def test_a_director_cannot_try_its_own_routed_vip_and_still_finds_a_stopped_server(own_host: TracedHost, version: int) -> None:
+    host = own_host
+    server = host.serve(SECOND, version, 80, "0.0.0.0" if version == 4 else "::")  # noqa: S104 - inside a namespace
+    host.type(f"ip address add {VIPS[version]} dev lo", SECOND)
+    host.type(f"ipvsadm -d -t {PLACES[version]} -r {host.backend(version)}")
+    host.type(f"ipvsadm -a -t {PLACES[version]} -r {host.backend(version, SECOND).removesuffix('80')} -g")
+    until(lambda: host.is_served(version, OUTSIDE), "outside clients are served")
+    report = host.trace(PLACES[version])
+    assert steps(report) == [("vip", "unknown", None), ("backend", "ok", None)]
+    assert "runs no node" in report["connections"][0]["fix"]
+    server.close()
+    assert steps(host.trace(PLACES[version]))[-1] == ("backend", "lost", "backend")
+
+
 def test_ipvs_lacks_the_service_or_a_backend(host: TracedHost) -> None:
     assert steps(host.trace("11.0.0.1:81")) == [("vip", "lost", "ipvs")]
     host.type(f"ipvsadm -e -t {PLACES[4]} -r {host.backend(4)} -m -w 0")

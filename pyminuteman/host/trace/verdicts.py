@@ -29,6 +29,7 @@ _UDP: Final = (
     "UDP has no handshake, and most servers ignore a datagram that they do not understand, so this does not show whether the "
     "backend got it"
 )
+_ROUTED: Final = frozenset({ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL})
 
 
 class Step(StrEnum):
@@ -77,11 +78,11 @@ class _Judge:
     def __init__(self, attempt: Attempt, rows: Mapping[Endpoint, Destination], *, backend_answers: bool) -> None:
         self.attempt, self.rows, self.backend_answers = attempt, rows, backend_answers
         self.server = attempt.backend or attempt.target
-        row = rows.get(self.server) if attempt.backend else None
-        self.is_routed = row is not None and row.forward in {ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL}
+        self.is_server_routed = self.server in rows and rows[self.server].forward in _ROUTED
+        self.is_routed = self.is_server_routed and attempt.backend is not None
         self.is_silent = attempt.error == errno.ETIMEDOUT
 
-    def verdict(self) -> Verdict:  # noqa: PLR0911 - one for each place
+    def verdict(self) -> Verdict:
         attempt = self.attempt
         if not attempt.error:
             return self._answered()
@@ -99,10 +100,32 @@ class _Judge:
                 return self._local_server(station, way)
             if not attempt.requests(station, leaving=True) and (verdict := self._not_sent(station)):
                 return verdict
-        replies = attempt.replies(way[-1], leaving=False)
+        return self._after_sending(way)
+
+    def _after_sending(self, way: Sequence[Station]) -> Verdict:
+        replies = self.attempt.replies(way[-1], leaving=False)
+        if self._is_own_routed_client(way[-1]):
+            what = (
+                f"IPVS sent it to {self.server} by route or tunnel. The reply has the VIP as its source, "
+                "and cannot reach a host that has the VIP itself, or its containers"
+            )
+            return Verdict(
+                None, what, "try it from a machine that runs no node. If it hangs there too, the backend may lack the VIP"
+            )
         if not replies or replies[0].is_reset:
             return self._unanswered(way[-1], is_refused=bool(replies))
         return self._way_back(way)
+
+    def _is_own_routed_client(self, station: Station) -> bool:
+        """The server answers itself if the VIP is the source. Any other reply is a martian here (__fib_validate_source)."""
+        attempt = self.attempt
+        if not self.is_routed or not self.is_silent:
+            return False
+        if station.device_to(attempt.target.address) != LOOPBACK:
+            return False
+        if station is attempt.way[0]:
+            return True
+        return bool(attempt.replies(station, leaving=False)) and not attempt.replies(station, leaving=True)
 
     def _next(self, station: Station) -> Endpoint:
         """Where the packet is addressed to when it leaves a station."""
@@ -182,10 +205,17 @@ class _Judge:
 
     def _no_address(self, station: Station) -> Verdict:
         vip = self.attempt.target.address
-        device = DEVICE if station.link(DEVICE) else LOOPBACK
+        what = f"{vip} is not an address of {station.name}"
+        is_on_lan = any(ip_address(vip) in own.network for _, own in station.networks)
+        if is_on_lan or not station.link(DEVICE):  # this host would answer ARP for an address that another machine holds
+            fix = (
+                "if a program such as keepalived moves the address, do not add it here, but use the host that has it. "
+                "Otherwise start the daemon, or see host.announce"
+            )
+            return Verdict(Step.ADDRESS, what, fix)
         flags = " nodad preferred_lft 0" if ":" in vip else ""
-        line = f"ip address add {vip}/{ip_address(vip).max_prefixlen} dev {device}{flags}"
-        return Verdict(Step.ADDRESS, f"{vip} is not an address of {station.name}", station.command(line))
+        line = f"ip address add {vip}/{ip_address(vip).max_prefixlen} dev {DEVICE}{flags}"
+        return Verdict(Step.ADDRESS, what, station.command(line))
 
     def _wrong_device(self, station: Station) -> Verdict | None:
         """The way back to the client is not the way that its packet came."""
@@ -249,7 +279,10 @@ class _Judge:
         attempt, server = self.attempt, self.server
         if is_refused or attempt.error == errno.ECONNREFUSED:
             what = f"{server} refused it: nothing listens there, or the backend's firewall rejects it"
-            return Verdict(Step.BACKEND, what, f"start the server at {server}, or open its port")
+            fix = f"start the server at {server}, or open its port"
+            if self.is_server_routed and not self.is_routed:
+                fix += ". A routed server that listens only on the VIP needs neither"
+            return Verdict(Step.BACKEND, what, fix)
         if not self.is_silent:
             what = f"the network or the backend's firewall reported an error for {server}: {os.strerror(attempt.error)}"
             return Verdict(Step.BACKEND, what, "start the backend's host, or open its port")
