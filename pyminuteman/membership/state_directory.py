@@ -74,6 +74,8 @@ class StateDirectory:
         self._path = path
         self.write_failures = 0
         """A failed write does not raise. It is counted here, and the first of consecutive failures is logged."""
+        self.had_identity = False
+        """Internal. Whether :meth:`take_identity` has found the one of an earlier run."""
         self._failing = False
         try:
             self._lock = _lock_of(path)
@@ -112,6 +114,7 @@ class StateDirectory:
         is set back or the file is lost.
         """
         stored = self._read("identity.json", _identity)
+        self.had_identity = stored is not None
         node, epoch = (new, 0) if stored is None else stored
         identity = Identity(node, max(int(wall_seconds), epoch + 1))
         self.store_identity(identity)

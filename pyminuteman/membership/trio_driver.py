@@ -71,6 +71,18 @@ def other_contacts(membership: Membership) -> list[Contact]:
     return [contact for contact in membership.contacts if contact != membership.me.endpoint]
 
 
+def knows_of_others(membership: Membership) -> bool:
+    """Whether a member has a contact besides itself, or has met or remembers another member."""
+    remembered = membership.remembered
+    return bool(other_contacts(membership) or membership.members() or remembered.lost or remembered.expired)
+
+
+def has_run_before(membership: Membership) -> bool:
+    """Whether a member has found its state. One that has not may have lost it, with all that it knew of others."""
+    state = membership._state  # noqa: SLF001 - of this module
+    return state is not None and state.had_identity
+
+
 def mute_join_warning(membership: Membership) -> None:
     """For an owner that says in its own way that no contact answers."""
     membership._join_warning.cancel()  # noqa: SLF001 - of this module

@@ -118,7 +118,7 @@ async def open_node(
                 _log.warning("settings: %s", remark)
 
         host = await stages.claim_host(request.config, kernel, stack)
-        cluster = await stages.join_cluster(request, stack)
+        cluster = await stages.join_cluster(request, host, stack)
         setup = await stages.set_up_host(request, host, stack)  # meanwhile the store catches up with the cluster
         loop = await stages.make_loop(request, host, cluster, setup, stack)
         interfaces = stages.make_interfaces(request, host, loop)
