@@ -18,7 +18,8 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import fields
+from operator import attrgetter
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
@@ -35,10 +36,14 @@ from pyminuteman.kv import Assign, Remove, SharedKey, StoreError
 from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.document import parse_document, plain_document
 from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import Backend, VIPSettings
 
 _VERSION: Final = 1
 _ENTRY: Final = "pushed/"
 _RETRY_SECONDS: Final = 5.0
+_OF_BACKEND: Final = attrgetter(*(field.name for field in fields(Backend) if field.compare and field.name != "agent"))
+"""A node fills the agent in. Copies without it would validate every backend again, and hold the event loop for seconds."""
+_OF_SETTINGS: Final = attrgetter(*(field.name for field in fields(VIPSettings) if field.name != "check"))
 _log = logging.getLogger("pyminuteman.daemon")
 
 
@@ -96,8 +101,7 @@ def _is_same(state: SourceState, claims: Iterable[Claim]) -> bool:
     """Whether these are the claims of that document, as far as claims can tell."""
 
     def outline(claim: Claim) -> object:
-        backends = {replace(backend, agent="") for backend in claim.vip.backends}  # a node fills the agent in
-        return backends, replace(claim.vip.settings, check=None), claim.check_text
+        return list(map(_OF_BACKEND, claim.vip.backends)), _OF_SETTINGS(claim.vip.settings), claim.check_text
 
     return {vip.key: outline(Claim(vip)) for vip in state.vips} == {claim.vip.key: outline(claim) for claim in claims}
 

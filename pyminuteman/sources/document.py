@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from pyminuteman._util.strings import trim_url
 from pyminuteman.addresses import PORT_MAX, WILDCARDS, parse_endpoint
@@ -68,6 +69,8 @@ _PORTS: Final = (1, PORT_MAX)
 _LISTEN: Final = "tcp://198.18.0.1:80, udp://[fd00::1]:53"
 _ADDRESS_SIGNS: Final = frozenset("0123456789abcdefABCDEF.:[]")
 _SEVERAL_PORTS: Final = re.compile(r"(\[[^\]]*\]|[0-9.]+):([0-9]+) *[-,;: ].*")
+_IN_USE: Final = WeakValueDictionary[tuple[VIPKey, str], VIP]()
+"""The VIPs that somebody still holds, by the text of their backends. Most of a document is as it was the last time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -349,8 +352,23 @@ def _vip(
     row: Mapping[str, Any], key: VIPKey, place: Place, require_files: Callable[[HealthCheck], None] | None = None
 ) -> tuple[VIP, tuple[NamedBackend, ...]]:
     settings = _settings(row, key, place, require_files)
+    text = _text_of(row.get("backend"))
+    known = _IN_USE.get((key, text))
+    if known is not None and known.settings == settings:
+        return known, ()
     backends, named = backend_rows.read_backends(row, key, settings.forward, place, takes_names=require_files is not None)
-    return VIP(key, backends, settings), named
+    vip = VIP(key, backends, settings)
+    if text and not named:  # not every document may have host names
+        _IN_USE[key, text] = vip
+    return vip, named
+
+
+def _text_of(value: object) -> str:
+    """Unlike ``==``, this tells 1 from true."""
+    try:
+        return repr(value)
+    except (ValueError, RecursionError):  # no valid entry has so long a number, or is that deep
+        return ""
 
 
 def _settings(

@@ -395,3 +395,23 @@ def test_a_setting_that_the_model_refuses_is_reported_at_its_key() -> None:
     row = {"listen": "tcp://11.0.0.1:80"}
     assert said(parse_vip, row | {"prefer": "x" * 5000}).startswith("x: prefer")
     assert said(parse_vip, row | {"scheduler": "sh", "slow_start": 5}).startswith("x: slow_start")
+
+
+def test_an_entry_that_is_still_in_use_is_not_parsed_again() -> None:
+    entry = {"listen": "tcp://198.18.0.1:80", "backend": [{"address": "10.0.0.5", "port": 8080, "weight": 1}]}
+    first = parse_vip(entry, "")
+    assert parse_vip(json.loads(json.dumps(entry)), "") is first
+    assert parse_vip(entry | {"scheduler": "rr"}, "").settings.scheduler == "rr"
+    with pytest.raises(SourceError, match="port"):
+        parse_vip(entry | {"forward": "route"}, "")
+    with pytest.raises(SourceError, match="weight"):
+        parse_vip(entry | {"backend": [{"address": "10.0.0.5", "port": 8080, "weight": True}]}, "")
+
+
+def test_a_second_reading_has_the_same_warnings_and_names() -> None:
+    crossed = {"listen": ["tcp://198.18.0.1:80", "tcp://198.18.0.1:443"], "backend": ["10.0.0.5:80", "10.0.0.5:443"]}
+    document = {"vip": [crossed, {"listen": "tcp://198.18.0.2:80", "backend": ["web.example.org:80"]}]}
+    first = read_document(document, lambda _check: None)
+    assert (len(first.warnings), len(first.named)) == (1, 1)
+    assert read_document(document, lambda _check: None) == first
+    assert len(read_document(document).faults) == 1, "a document from the network has no host names"
