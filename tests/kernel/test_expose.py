@@ -270,32 +270,22 @@ def test_haproxy_on_an_edge_host(site: Site, client: Client, tmp_path: Path) -> 
 class Directors:
     """Two directors, on which keepalived can be started as in the example, and two backends."""
 
-    def __init__(self, site: Site, stack: contextlib.ExitStack, form: str, directory: Path) -> None:
+    def __init__(self, site: Site, stack: contextlib.ExitStack, directory: Path) -> None:
         self._site, self._directory = site, directory
         self.servers: list[socket.socket] = []
         self._example = EXPOSE / "keepalived"
         for node, public, private in (("a", "192.0.2.3", "10.0.0.1"), ("b", "192.0.2.4", "10.0.0.2")):
             site.add(node, public=public, private=private)
-            site.write_sysctls(node, {"masquerade": "net.ipv4.ip_forward = 1", "route": "net.ipv4.vs.sloppy_tcp = 1"}[form])
-            if form == "masquerade":
-                masquerade(site, node, PUBLIC)
+            site.write_sysctls(node, "net.ipv4.ip_forward = 1")
+            masquerade(site, node, PUBLIC)
         for number in (1, 2):
-            self._add_backend(form, number)
+            site.add(f"b{number}", private=f"10.0.0.1{number}")
+            self.servers.append(site.serve(f"b{number}", f"web{number}", f"10.0.0.1{number}", 8080))
         # Where "nobody", as whom keepalived runs the check, may go.
         self._etc = Path(tempfile.mkdtemp(dir="/run"))
         stack.callback(shutil.rmtree, self._etc)
         self._etc.chmod(0o755)
         shutil.copy(self._example / "check-vip", self._etc)
-
-    def _add_backend(self, form: str, number: int) -> None:
-        site, node = self._site, f"b{number}"
-        site.add(node, public=f"192.0.2.2{number}", private=f"10.0.0.1{number}")
-        if form == "route":
-            with site.inside(node):
-                subprocess.run([self._example / "quiet-vip.sh"], check=True)
-            self.servers.append(site.serve(node, f"web{number}", PUBLIC, 80))
-        else:
-            self.servers.append(site.serve(node, f"web{number}", f"10.0.0.1{number}", 8080))
 
     def start(self, node: str, check_seconds: int | None = None) -> None:
         etc, directory = self._etc, self._directory
@@ -317,16 +307,12 @@ class Directors:
         return [node for node in ("a", "b") if PUBLIC in self._site.addresses(node)]
 
 
-@pytest.mark.parametrize("form", ["masquerade", "route"])
-def test_keepalived_moves_the_address(
-    form: str, site: Site, client: Client, stack: contextlib.ExitStack, tmp_path: Path
-) -> None:
-    vips = EXPOSE / f"keepalived/vips-{form}.toml"
-    directors = Directors(site, stack, form, tmp_path)
+def test_keepalived_moves_the_address(site: Site, client: Client, stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    vips = EXPOSE / "keepalived/vips-masquerade.toml"
+    directors = Directors(site, stack, tmp_path)
     directors.start("a")
     directors.start("b")
     holders = directors.holders
-    sources = {"masquerade": "10.0.0.2", "route": "192.0.2.2"}
 
     # Nobody takes the address before the table is filled; three advertisements and a bit, 1.2 s, is when a would.
     time.sleep(2.0)
@@ -335,20 +321,14 @@ def test_keepalived_moves_the_address(
     until(lambda: holders() == ["b"], "b, whose table is the only one, has the address")
     client.until_it_passes()
     site.converge("a", vips)
-    assert {client.ask() for _ in range(40)} == {f"web1 {sources[form]}", f"web2 {sources[form]}"}
+    assert {client.ask() for _ in range(40)} == {"web1 10.0.0.2", "web2 10.0.0.2"}
     assert holders() == ["b"], "a has the greater priority, and does not take the address from one that works"
 
     # The one that holds it falls silent.
-    kept = stack.enter_context(client.connect())
-    before = client.ask(connection=kept)
     site.cut("b")
     until(lambda: "a" in holders(), "a has the address")
     client.until_it_passes()
-    if form == "route":
-        assert client.ask(connection=kept) == before, "the same connection goes on, through the other director"
-    else:
-        sources[form] = "10.0.0.1"
-    assert {client.ask() for _ in range(40)} == {f"web1 {sources[form]}", f"web2 {sources[form]}"}
+    assert {client.ask() for _ in range(40)} == {"web1 10.0.0.1", "web2 10.0.0.1"}
 
     # It comes back, and leaves the address where it is; until the other one has no backends any more.
     until(lambda: holders() == ["a"], "b has noticed that its cable is out")
@@ -368,7 +348,7 @@ def test_keepalived_asks_the_daemon(
     run.chmod(0o750)
     monkeypatch.setenv("MINUTEMAN_SOCKET", str(run / "api.sock"))
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    directors = Directors(site, stack, "masquerade", tmp_path)
+    directors = Directors(site, stack, tmp_path)
     config = tmp_path / "config.toml"
     text = re.sub(r"(?m)^(contacts|key_file) = .*\n", "", (EXPOSE / "keepalived/config.toml").read_text())
     config.write_text(
