@@ -32,6 +32,9 @@ class Store:
     def entries(self, prefix: str = "") -> list[Entry]:
         return [entry for entry in self.said if entry.key.startswith(prefix)]
 
+    def get(self, owner: NodeId, key: str) -> bytes | None:
+        return self.get_all(key).get(owner)
+
     def get_all(self, key: str) -> dict[NodeId, bytes]:
         return {entry.owner: entry.value for entry in self.said if entry.key == key}
 
