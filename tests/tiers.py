@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.forwarding import FORWARDS, MASQUERADE
+
 SLOW = (
     "api/test_openapi", "cli/test_keys_cluster", "cli/test_members", "cli/test_start", "cli/test_vips",
     "contracts/test_detectors", "csrc", "docs", "host/test_looks", "host/test_packet_filter",
@@ -75,9 +77,13 @@ def name_of(item: pytest.Item) -> str:
     return item.nodeid.removeprefix("tests/")
 
 
+def parameters_of(item: pytest.Item) -> dict[str, object]:
+    return item.callspec.params if hasattr(item, "callspec") else {}
+
+
 def is_long(item: pytest.Item) -> bool:
     name = name_of(item)
-    if item.get_closest_marker("long"):
+    if item.get_closest_marker("long") or is_routed_variant(item):  # only the long tier leaves variants out
         return True
     if item.get_closest_marker("kernel"):
         return is_heavy(item) or not name.startswith(COMPACT_KERNEL_SET)
@@ -116,12 +122,22 @@ def is_real_time(item: pytest.Item) -> bool:
         return False
     if getattr(item.obj, "is_hypothesis_test", False):
         return False
+    if is_routed_variant(item) and not item.get_closest_marker("kernel"):  # it runs on a virtual clock
+        return False
     return not name_of(item).startswith(DETERMINISTIC)
 
 
+def is_routed_variant(item: pytest.Item) -> bool:
+    """Whether it has direct routing or a tunnel, and is not one of the few such cases that CI runs."""
+    mark = item.get_closest_marker("forwards")
+    return mark is not None and parameters_of(item)["forward"] not in {MASQUERADE, mark.kwargs.get("in_ci")}
+
+
 def is_variant(item: pytest.Item) -> bool:
-    """Whether it repeats a test of nftables with iptables."""
-    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    """Whether it repeats a test of nftables with iptables, or one of masquerading with direct routing or a tunnel."""
+    if is_routed_variant(item):
+        return True
+    parameters = parameters_of(item)
     return parameters.get("packet_filter", parameters.get("kind")) in ("iptables-nft", "iptables-legacy")
 
 
@@ -143,5 +159,10 @@ def has_no_light_test(path: str) -> bool:
 
 def runs_with_its_packet_filter(item: pytest.Item) -> bool:
     """Every case of the fixture ``packet_filter`` runs with nftables, and those with the mark ``iptables`` with the others."""
-    parameters = item.callspec.params if hasattr(item, "callspec") else {}
-    return parameters.get("packet_filter", "nft") == "nft" or item.get_closest_marker("iptables") is not None
+    return parameters_of(item).get("packet_filter", "nft") == "nft" or item.get_closest_marker("iptables") is not None
+
+
+def runs_with_its_forward(item: pytest.Item) -> bool:
+    """A case of the fixture ``forward`` runs if the mark ``forwards`` names it. Without the mark, only masquerading runs."""
+    forward, mark = parameters_of(item).get("forward"), item.get_closest_marker("forwards")
+    return forward not in FORWARDS or forward in (mark.args if mark else [MASQUERADE])

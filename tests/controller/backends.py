@@ -11,16 +11,20 @@ from pyminuteman.controller.backends.knowledge import ClusterNews, HostNews, Kno
 from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.view import is_routed
 from pyminuteman.controller.backends.witnesses import Routes
 from pyminuteman.health.results import Result
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Reach
+from tests.support.forwarding import MASQUERADE, method_of
 
 HERE, DAEMON_PORT = "10.0.0.100", 61420
 WEB = VIPKey.tcp("11.0.0.1", 80)
 PASSED, FAILED, REFUSED, SILENT = Result.PASSED, Result.FAILED, Result.REFUSED, Result.SILENT
+WATCH_SECONDS = 2.0
+"""Routed backends are probed at least so often."""
 
 
 def backend(number: int, port: int = 80) -> Backend:
@@ -86,14 +90,20 @@ class Network:
 
 
 class Host(Network):
-    def __init__(self, *vips: VIP, is_beside_clients=True) -> None:
+    """A routed ``forward`` replaces that setting in its first VIPs, and all their backends have then answered a probe."""
+
+    def __init__(self, *vips: VIP, is_beside_clients=True, forward: str = MASQUERADE) -> None:
         self.source_for = self.gateway_for = lambda _address: None
         routes = Routes(lambda to: self.source_for(to), lambda to: self.gateway_for(to), is_beside_clients)  # noqa: PLW0108 - tests replace them
         self.table = DesiredTable(own_addresses=[HERE])
         self.states = BackendStates(self.table, Probes(Random(1)), routes)  # noqa: S311 - seeded
         super().__init__(self.states.probes)
         self.known = Knowledge()
-        self.claim(*vips)
+        if forward == MASQUERADE:
+            self.claim(*vips)
+            return
+        self.claim(*(replace(vip, settings=replace(vip.settings, forward=method_of(forward))) for vip in vips))
+        self.run(WATCH_SECONDS + 0.1)
 
     def claim(self, *vips: VIP) -> None:
         self.table.replace(map(Claim, vips))
@@ -119,9 +129,18 @@ class Host(Network):
         self.reports(result, *numbers)
 
     def reports(self, result: Result, *numbers: int) -> None:
+        """The kernel reports nothing of routed backends, whose replies it does not see. Time passes until one is probed."""
+        routed = []
         for number in numbers:
             for vip, found in self.states.backends_at(key(number)):
-                self.states.suspect(vip, [found], result, self.now)
+                if is_routed(vip):
+                    routed.append(self.states.probes.backends[found.key])
+                else:
+                    self.states.suspect(vip, [found], result, self.now)
+        if routed and not any(probes.fails or probes.is_running for probes in routed):
+            seconds = min(probes.due for probes in routed) - self.now
+            assert seconds <= WATCH_SECONDS
+            self.run(seconds + 1e-6)
 
     def run(self, seconds: float) -> None:
         until = self.now + seconds

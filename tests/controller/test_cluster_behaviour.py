@@ -21,6 +21,7 @@ from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.model import BackendKey, VIPKey
 from tests.controller.kernel_rig import API, WEB, Rig, reconciling, vip
 from tests.controller.virtual_cluster import Cluster, Node, open_cluster
+from tests.support.forwarding import MASQUERADE, also_routed_in_ci, method_of
 from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 
@@ -38,11 +39,11 @@ async def all_have(nodes: list[Node], weights: dict[int, int] | None, key: Servi
 
 
 @asynccontextmanager
-async def two_nodes() -> AsyncIterator[tuple[Cluster, Node, Node]]:
+async def two_nodes(forward: str = MASQUERADE) -> AsyncIterator[tuple[Cluster, Node, Node]]:
     """The first claims a VIP with a backend on each of the two hosts."""
     async with open_cluster() as cluster:
         one, two = await cluster.start(), await cluster.start()
-        one.source.push([vip(WEB, 1, 2)])
+        one.source.push([vip(WEB, 1, 2, forward=method_of(forward))])
         await all_have([one, two], {1: 1, 2: 1})
         yield cluster, one, two
 
@@ -119,11 +120,12 @@ async def test_a_drain_waits_for_connections_in_other_namespaces() -> None:
             await until_async(lambda: not drain_progress(node.runner)[SECOND].connected, seconds=2)
 
 
+@also_routed_in_ci
 @on_virtual_clock
-async def test_the_backend_of_a_dead_host_gets_weight_0_and_is_then_removed_and_can_return() -> None:
+async def test_the_backend_of_a_dead_host_gets_weight_0_and_is_then_removed_and_can_return(forward: str) -> None:
     async with open_cluster() as cluster:
         one, two, three = [await cluster.start() for _ in range(3)]
-        one.source.push([vip(WEB, 1, 2, 3)])
+        one.source.push([vip(WEB, 1, 2, 3, forward=method_of(forward))])
         await all_have([one, two, three], {1: 1, 2: 1, 3: 1})
         one.kernel.connect(WEB, ROW, active=1)
         cluster.cut_off(two)
@@ -158,9 +160,10 @@ async def test_only_a_member_that_is_down_can_be_forgotten_and_no_drain_waits_fo
         await until_async(lambda: two.id in three.runner.controller.members() and not three.runner.store.shared("forgotten/"))
 
 
+@also_routed_in_ci
 @on_virtual_clock
-async def test_a_host_checks_its_own_backend_whoever_claims_it_and_all_nodes_follow() -> None:
-    async with two_nodes() as (cluster, one, two):
+async def test_a_host_checks_its_own_backend_whoever_claims_it_and_all_nodes_follow(forward: str) -> None:
+    async with two_nodes(forward) as (cluster, one, two):
         two.configure(policy=SourceHealthConfig())
         await until_async(lambda: [health.has_passed for health in default_checks(two.runner).values()] == [True])
         assert list(default_checks(two.runner)) == [SECOND[1]]
@@ -173,11 +176,12 @@ async def test_a_host_checks_its_own_backend_whoever_claims_it_and_all_nodes_fol
         await until_async(lambda: not default_checks(two.runner), seconds=5)
 
 
+@also_routed_in_ci
 @on_virtual_clock
-async def test_a_backend_on_a_host_without_a_daemon_is_checked_by_its_claimant() -> None:
-    async with two_nodes() as (cluster, one, two):
+async def test_a_backend_on_a_host_without_a_daemon_is_checked_by_its_claimant(forward: str) -> None:
+    async with two_nodes(forward) as (cluster, one, two):
         one.configure(health={"web": SourceHealthConfig()})
-        one.source.push([vip(WEB, 1, 2, 9)])
+        one.source.push([vip(WEB, 1, 2, 9, forward=method_of(forward))])
         cluster.refusing.add(9)
         await all_have([one, two], {1: 1, 2: 1, 9: 0})
         assert {key.address for key in default_checks(one.runner)} == {"10.0.0.1", "10.0.0.9"}
@@ -285,13 +289,14 @@ async def test_services_from_before_a_restart_stay_until_the_source_turns_out_to
         await all_have([node], None)
 
 
+@also_routed_in_ci
 @on_virtual_clock
-async def test_a_backend_that_was_out_before_a_restart_stays_out_until_it_answers() -> None:
-    first, second = vip(WEB, 1, 2).backends
+async def test_a_backend_that_was_out_before_a_restart_stays_out_until_it_answers(forward: str) -> None:
+    first, second = vip(WEB, 1, 2, forward=method_of(forward)).backends
     async with reconciling() as before:
-        await before.apply(replace(vip(WEB), backends=(first, replace(second, weight=0))))
+        await before.apply(replace(vip(WEB, forward=method_of(forward)), backends=(first, replace(second, weight=0))))
     async with open_cluster() as cluster:
-        (await cluster.start()).source.push([vip(WEB, 1, 2)])
+        (await cluster.start()).source.push([vip(WEB, 1, 2, forward=method_of(forward))])
         await all_have(cluster.nodes, {1: 1, 2: 1})
         cluster.refusing.add(2)
         node = await cluster.start(rig=Rig(before.kernel, before.ledger))

@@ -13,6 +13,7 @@ from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
 from tests.controller.backends import REFUSED, SILENT, WEB, Host, backend, key, web
 from tests.controller.test_probes import bad, seconds_out
+from tests.support.forwarding import also_routed_in_ci
 
 STRICT = {"when_all_fail": "refuse", "cut_connections": True}
 GOOD, BAD = VIPVerdict(Verdict.GOOD), VIPVerdict(Verdict.BAD, "not the primary")
@@ -39,10 +40,13 @@ def hiccup(host: Host, *numbers: int) -> None:
 # Pauses
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("settings", [{}, STRICT, {"scheduler": "dh"}, {"scheduler": "mh", **STRICT}])
 @pytest.mark.parametrize("noticed_by", ["a client", "gossip", "the default check"])
-def test_a_pause_of_the_only_backend_neither_closes_the_vip_nor_switches_to_its_backup(settings, noticed_by) -> None:
-    host = Host(with_backup(**settings))
+def test_a_pause_of_the_only_backend_neither_closes_the_vip_nor_switches_to_its_backup(
+    settings, noticed_by, forward: str
+) -> None:
+    host = Host(with_backup(**settings), forward=forward)
     before = host.weights()
     host.answers["10.0.0.1"] = SILENT
     if noticed_by == "a client":
@@ -57,9 +61,10 @@ def test_a_pause_of_the_only_backend_neither_closes_the_vip_nor_switches_to_its_
     stays(host, before, 30)
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("noticed_by", ["a client", "gossip", "the default check"])
-def test_a_silence_that_lasts_switches_to_the_backup(noticed_by) -> None:
-    host = Host(with_backup())
+def test_a_silence_that_lasts_switches_to_the_backup(noticed_by, forward: str) -> None:
+    host = Host(with_backup(), forward=forward)
     host.answers["10.0.0.1"] = SILENT
     if noticed_by == "a client":
         host.reports(SILENT, 1)
@@ -71,8 +76,9 @@ def test_a_silence_that_lasts_switches_to_the_backup(noticed_by) -> None:
     assert (host.weights().get(1, 0), host.weights()[9]) == (0, 1)
 
 
-def test_the_operators_check_says_how_much_silence_a_primary_may_have() -> None:
-    host = Host(web(2, **STRICT))
+@also_routed_in_ci
+def test_the_operators_check_says_how_much_silence_a_primary_may_have(forward: str) -> None:
+    host = Host(web(2, **STRICT), forward=forward)
     host.knows(of_vips={(WEB, key(1)): GOOD, (WEB, key(2)): BAD})
     host.fails(SILENT, 1)
     stays(host, {1: 1}, 30)
@@ -90,8 +96,9 @@ def test_timeouts_of_the_default_check_steer_at_once_and_cut_only_when_probes_co
     assert (host.weights(), host.states.decision.failing) == ({2: 1}, {key(1)})
 
 
-def test_a_report_of_another_node_cuts_nothing_that_works_from_here() -> None:
-    host = Host(with_backup(**STRICT))
+@also_routed_in_ci
+def test_a_report_of_another_node_cuts_nothing_that_works_from_here(forward: str) -> None:
+    host = Host(with_backup(**STRICT), forward=forward)
     host.knows(reports={(None, key(1)): ""})
     stays(host, {1: 1, 9: 0}, 5)
 
@@ -106,9 +113,10 @@ def test_a_report_moves_flows_although_it_is_not_confirmed_yet() -> None:
 # Distance
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("seconds", [0.25, 0.39])
-def test_a_slow_answer_is_an_answer(seconds) -> None:
-    host = Host(web())
+def test_a_slow_answer_is_an_answer(seconds, forward: str) -> None:
+    host = Host(web(), forward=forward)
     host.delays = {key(number): seconds for number in range(1, 5)}
     for number in (1, 2, 3, 4) * 5:
         host.reports(SILENT, number)
@@ -116,8 +124,9 @@ def test_a_slow_answer_is_an_answer(seconds) -> None:
     assert host.states.ejections_total == 0
 
 
-def test_a_late_answer_is_no_flap_and_the_next_probe_waits_for_it() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_a_late_answer_is_no_flap_and_the_next_probe_waits_for_it(forward: str) -> None:
+    host = Host(web(), forward=forward)
     host.delays[key(1)] = 0.7
     host.reports(SILENT, 1)
     host.run(0.8)
@@ -150,8 +159,9 @@ def test_the_first_probe_waits_as_long_as_the_default_check_has_measured() -> No
 # Overload
 
 
-def test_a_vip_that_is_overloaded_as_a_whole_keeps_all_its_backends() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_a_vip_that_is_overloaded_as_a_whole_keeps_all_its_backends(forward: str) -> None:
+    host = Host(web(), forward=forward)
     hiccup(host, 1, 2, 3)
     for numbers in ((1, 2), (2, 3), (1, 3), (1, 2, 3)):
         host.fails(SILENT, *numbers)
@@ -160,8 +170,9 @@ def test_a_vip_that_is_overloaded_as_a_whole_keeps_all_its_backends() -> None:
         stays(host, dict.fromkeys(range(1, 5), 1), 0.5)
 
 
-def test_the_overload_of_its_siblings_explains_a_first_silence_but_not_for_ever() -> None:
-    host = Host(web(**STRICT))
+@also_routed_in_ci
+def test_the_overload_of_its_siblings_explains_a_first_silence_but_not_for_ever(forward: str) -> None:
+    host = Host(web(**STRICT), forward=forward)
     host.hears(Gossip.ALIVE, 4)
     hiccup(host, 2, 3)
     host.answers = {key(1): SILENT}
@@ -173,8 +184,9 @@ def test_the_overload_of_its_siblings_explains_a_first_silence_but_not_for_ever(
     assert 1 not in host.weights()
 
 
-def test_overload_explains_the_timeouts_of_a_check_and_a_report() -> None:
-    host = Host(web(**STRICT))
+@also_routed_in_ci
+def test_overload_explains_the_timeouts_of_a_check_and_a_report(forward: str) -> None:
+    host = Host(web(**STRICT), forward=forward)
     hiccup(host, 1, 2, 3, 4)
     host.answers = {key(1): SILENT, key(2): SILENT}
     timing_out = replace(bad(SILENT, has_passed=True), since=host.now)
@@ -182,17 +194,19 @@ def test_overload_explains_the_timeouts_of_a_check_and_a_report() -> None:
     stays(host, dict.fromkeys(range(1, 5), 1), 8)
 
 
-def test_a_backend_that_dies_during_an_overload_still_goes_out() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_a_backend_that_dies_during_an_overload_still_goes_out(forward: str) -> None:
+    host = Host(web(), forward=forward)
     hiccup(host, 1, 2, 3, 4)
     host.fails(SILENT, 1)
     host.run(12)
     assert host.out() == {1: "ejected"}
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("flaps", [1, 2, 5])
-def test_backends_that_flap_and_then_die_go_out_beside_one_that_answers_well(flaps) -> None:
-    host = Host(web(3))
+def test_backends_that_flap_and_then_die_go_out_beside_one_that_answers_well(flaps, forward: str) -> None:
+    host = Host(web(3), forward=forward)
     for _ in range(flaps):
         hiccup(host, 1, 2)
     host.fails(SILENT, 1, 2)
@@ -200,8 +214,9 @@ def test_backends_that_flap_and_then_die_go_out_beside_one_that_answers_well(fla
     stays(host, {1: 0, 2: 0, 3: 1}, 30)
 
 
-def test_one_overloaded_backend_is_passed_over_while_it_is_silent() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_one_overloaded_backend_is_passed_over_while_it_is_silent(forward: str) -> None:
+    host = Host(web(), forward=forward)
     hiccup(host, 1)
     host.fails(SILENT, 1)
     host.run(1.6)
@@ -211,8 +226,9 @@ def test_one_overloaded_backend_is_passed_over_while_it_is_silent() -> None:
     assert (host.out(), host.states.probes.backends[key(1)].hiccups) == ({}, 0)
 
 
-def test_no_backend_that_answers_waits_while_fewer_than_half_are_in_use() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_no_backend_that_answers_waits_while_fewer_than_half_are_in_use(forward: str) -> None:
+    host = Host(web(), forward=forward)
     for _ in range(4):
         seconds_out(host)
     host.fails(REFUSED, 1)
@@ -233,8 +249,9 @@ def test_no_backend_that_answers_waits_while_fewer_than_half_are_in_use() -> Non
 # Roles
 
 
-def test_a_failing_backend_of_a_primarys_vip_is_a_replica_while_it_accepts_connections() -> None:
-    host = Host(web(3, **STRICT))
+@also_routed_in_ci
+def test_a_failing_backend_of_a_primarys_vip_is_a_replica_while_it_accepts_connections(forward: str) -> None:
+    host = Host(web(3, **STRICT), forward=forward)
 
     def replicas() -> list[int]:
         return [int(one.backend.address[7:]) for one in host.state.exclusions if one.has_other_role]

@@ -10,6 +10,7 @@ from pyminuteman.ipvs import Destination, Service
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates, ServiceStatistics
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from tests.controller.backends import DAEMON_PORT, HERE, PASSED, REFUSED, SILENT, WEB, Host, key
+from tests.support.forwarding import MASQUERADE, also_routed_in_ci
 
 SERVICE = Service.tcp("11.0.0.1", 80)
 FIRST = Backend("10.0.0.1", 80)
@@ -18,16 +19,17 @@ FIRST = Backend("10.0.0.1", 80)
 class Watched(Host):
     """Its first backend has stopped answering, and has open connections."""
 
-    def __init__(self, first: Backend = FIRST, *more: VIP) -> None:
-        super().__init__(VIP(WEB, (first, Backend("10.0.0.2", 80))), *more)
+    def __init__(self, first: Backend = FIRST, *more: VIP, forward: str = MASQUERADE) -> None:
+        super().__init__(VIP(WEB, (first, Backend("10.0.0.2", 80))), *more, forward=forward)
         self.watch, self.open, self.packets, self.readings = OpenConnections(self.states), 1, 0, 0
         self.answers[first.address] = SILENT
-        self.states.suspect(self.table.vips[WEB], [first], SILENT, self.now)
+        self.reports(SILENT, 1)
 
     def seconds_until_cut(self, limit: int = 60, *, packets_a_second: int = 0) -> int | None:
         for second in range(1, limit + 1):
             self.run(1)
-            self.packets += packets_a_second
+            if WEB not in self.table.routed:  # otherwise IPVS sees no packet of the server
+                self.packets += packets_a_second
             if self.watch.follow(self._statistics() if self.watch.needs_counters() else {}, self.now):
                 self.finds(with_clients=self.watch.with_clients)
                 self.decide()
@@ -42,8 +44,9 @@ class Watched(Host):
         return {SERVICE.key: ServiceStatistics(SERVICE, Counters(), Rates(), rows)}
 
 
-def test_a_silent_host_is_removed_after_ten_seconds_and_returns_when_it_answers() -> None:
-    host = Watched()
+@also_routed_in_ci
+def test_a_silent_host_is_removed_after_ten_seconds_and_returns_when_it_answers(forward: str) -> None:
+    host = Watched(forward=forward)
     assert 11 <= host.seconds_until_cut() <= 13
     assert (host.weights(), host.out(), host.states.decision.cuts.dead) == ({2: 1}, {1: "down"}, {key(1)})
     host.open = 0
@@ -54,21 +57,27 @@ def test_a_silent_host_is_removed_after_ten_seconds_and_returns_when_it_answers(
     assert (host.weights(), host.states.probes.hosts) == ({1: 1, 2: 1}, {})
 
 
-def test_it_is_removed_although_it_fails_its_check_too() -> None:
-    host = Watched()
+@also_routed_in_ci
+def test_it_is_removed_although_it_fails_its_check_too(forward: str) -> None:
+    host = Watched(forward=forward)
     host.knows(reports={(None, key(1)): None})
     assert host.seconds_until_cut()
     assert host.weights() == {2: 1}
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("sign", ["another port", "an ACK", "its open connections"])
-def test_a_server_whose_queue_is_full_keeps_its_connections(sign: str) -> None:
-    host = Watched()
+def test_a_server_whose_queue_is_full_keeps_its_connections(sign: str, forward: str) -> None:
+    host = Watched(forward=forward)
     if sign == "another port":
         host.answers[key(1, DAEMON_PORT)] = REFUSED
     if sign == "an ACK":
         host.acks[key(1)] = PASSED
-    assert host.seconds_until_cut(packets_a_second=sign == "its open connections") is None
+    seconds = host.seconds_until_cut(packets_a_second=sign == "its open connections")
+    if sign == "its open connections" and forward != MASQUERADE:
+        assert 11 <= seconds <= 13, "only probes can show that a routed server is alive"
+        return
+    assert seconds is None
     assert host.weights() == {1: 0, 2: 1}
 
 

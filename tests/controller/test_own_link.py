@@ -20,6 +20,7 @@ from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.backends import DAEMON_PORT, FAILED, HERE, REFUSED, SILENT, WEB, Host, backend, key, steer, web
 from tests.controller.test_steering import HTTP, PASSES, Watcher
+from tests.support.forwarding import MASQUERADE, also_routed_in_ci
 
 LOCAL = Backend(HERE, 80, agent=HERE)
 OTHER = VIP(VIPKey.tcp("11.0.0.2", 80), (backend(2),))
@@ -34,8 +35,8 @@ def keeps(host: Host, seconds: float, at: VIPKey = WEB) -> None:
         assert not host.states.decision.cuts.dead
 
 
-def cut_off(*, is_member: bool, at: VIPKey = WEB, **settings) -> Host:
-    host = Host(VIP(at, (backend(1), LOCAL), VIPSettings(**settings)), OTHER)
+def cut_off(*, is_member: bool, at: VIPKey = WEB, forward: str = MASQUERADE, **settings) -> Host:
+    host = Host(VIP(at, (backend(1), LOCAL), VIPSettings(**settings)), OTHER, forward=forward)
     host.answers = dict(NOBODY)
     if is_member:
         host.hears(Gossip.UNHEARD, 1)
@@ -45,11 +46,12 @@ def cut_off(*, is_member: bool, at: VIPKey = WEB, **settings) -> Host:
     return host
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("settings", [{}, DATABASE, {"scheduler": "dh"}], ids=str)
 @pytest.mark.parametrize("is_member", [False, True])
 @pytest.mark.parametrize("seconds", [5, 9.5, 10.5, 11.5, 60])
-def test_no_absence_of_the_link_costs_a_connection(settings: dict, is_member: bool, seconds: float) -> None:
-    host = cut_off(is_member=is_member, **settings)
+def test_no_absence_of_the_link_costs_a_connection(settings: dict, is_member: bool, seconds: float, forward: str) -> None:
+    host = cut_off(is_member=is_member, **settings, forward=forward)
     keeps(host, seconds)
     del host.answers["10.0.0.2"]  # the ports of a switch return one by one
     keeps(host, 1)
@@ -59,9 +61,12 @@ def test_no_absence_of_the_link_costs_a_connection(settings: dict, is_member: bo
     assert "10.0.0.2" not in host.states.probes.hosts, "the witness is left in peace"
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("is_member", [False, True])
-def test_new_connections_still_move_and_a_dead_host_is_cut_ten_seconds_after_the_link_returns(is_member: bool) -> None:
-    host = cut_off(is_member=is_member)
+def test_new_connections_still_move_and_a_dead_host_is_cut_ten_seconds_after_the_link_returns(
+    is_member: bool, forward: str
+) -> None:
+    host = cut_off(is_member=is_member, forward=forward)
     keeps(host, 30)
     assert host.weights() == {1: 0, 100: 1}
     assert "this host's own link" in str(host.state.resolutions[WEB].exclusions[0])
@@ -71,9 +76,10 @@ def test_new_connections_still_move_and_a_dead_host_is_cut_ten_seconds_after_the
     assert (host.weights(), host.states.decision.cuts.dead) == ({100: 1}, {key(1)})
 
 
-def test_the_survivor_of_two_hosts_switches_to_its_backup_and_moves_udp_flows_but_keeps_associations() -> None:
+@also_routed_in_ci
+def test_the_survivor_of_two_hosts_switches_to_its_backup_and_moves_udp_flows_but_keeps_associations(forward: str) -> None:
     udp, sctp = (VIPKey(protocol, "11.0.0.1", 80) for protocol in (Protocol.UDP, Protocol.SCTP))
-    host = Host(*(VIP(at, (backend(1), replace(LOCAL, backup=True))) for at in (WEB, udp, sctp)))
+    host = Host(*(VIP(at, (backend(1), replace(LOCAL, backup=True))) for at in (WEB, udp, sctp)), forward=forward)
     host.answers = dict(NOBODY)
     host.hears(Gossip.UNHEARD, 1)
     keeps(host, 15)
@@ -172,8 +178,8 @@ def test_under_dh_a_dead_host_is_spared_although_its_backend_was_never_probed() 
     assert host.out() == {1: "down"}
 
 
-def one_of_two(gateway: Gateway | None, *, source: str = HERE, is_member: bool = True) -> Host:
-    host = cut_off(is_member=is_member)
+def one_of_two(gateway: Gateway | None, *, source: str = HERE, is_member: bool = True, forward: str = MASQUERADE) -> Host:
+    host = cut_off(is_member=is_member, forward=forward)
     host.gateway_for = lambda _address: gateway
     host.source_for = lambda _address: source
     return host
@@ -183,15 +189,16 @@ ROUTER = Gateway("fe80::1", 2, is_on_the_way=False)
 ON_THE_WAY = ROUTER._replace(is_on_the_way=True)
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize(("gateway", "is_member"), [(ROUTER, True), (ROUTER, False), (ON_THE_WAY, True)])
-def test_the_gateway_tells_a_dead_host_from_a_dead_link(gateway: Gateway, is_member: bool) -> None:
-    survivor = one_of_two(gateway, is_member=is_member)
+def test_the_gateway_tells_a_dead_host_from_a_dead_link(gateway: Gateway, is_member: bool, forward: str) -> None:
+    survivor = one_of_two(gateway, is_member=is_member, forward=forward)
     keeps(survivor, 10)
     survivor.run(4)
     assert survivor.states.decision.cuts.dead == {key(1)}
     assert gateway.name not in survivor.states.probes.hosts, "the gateway is left in peace"
 
-    alone = one_of_two(gateway, is_member=is_member)
+    alone = one_of_two(gateway, is_member=is_member, forward=forward)
     keeps(alone, 3)
     alone.answers[gateway.address] = SILENT
     keeps(alone, 30)

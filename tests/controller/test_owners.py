@@ -26,11 +26,12 @@ from pyminuteman.node import address_list
 from pyminuteman.node.address_list import AddressList
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
-from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.kernel_rig import WEB
 from tests.controller.test_cluster_behaviour import ANN, all_have
 from tests.controller.test_reachability import ALIVE, DOWN, LEFT, members, record
 from tests.controller.virtual_cluster import Cluster, Node, open_cluster
+from tests.support.forwarding import MASQUERADE, also_routed, method_of
 from tests.support.virtual_time import on_virtual_clock
 
 SECOND = "10.0.0.72"
@@ -50,11 +51,11 @@ async def problems(node: Node) -> str:
 
 
 @asynccontextmanager
-async def two_hosts() -> AsyncIterator[tuple[Cluster, Node, Node]]:
+async def two_hosts(forward: str = MASQUERADE) -> AsyncIterator[tuple[Cluster, Node, Node]]:
     """The first lists a backend at another address of the second."""
     async with open_cluster() as cluster:
         one, two = await cluster.start(), await cluster.start()
-        one.source.push([SITE])
+        one.source.push([replace(SITE, settings=VIPSettings(forward=method_of(forward)))])
         await has(two, SECOND)
         await all_have([one, two], IN_USE)
         yield cluster, one, two
@@ -86,10 +87,11 @@ async def test_a_drain_outlasts_a_reboot_also_on_a_new_node() -> None:
         await all_have([one, three], DRAINED)
 
 
+@also_routed
 @pytest.mark.heavy
 @on_virtual_clock
-async def test_a_failure_of_the_clusters_network_takes_nothing_out() -> None:
-    async with two_hosts() as (cluster, one, two):
+async def test_a_failure_of_the_clusters_network_takes_nothing_out(forward: str) -> None:
+    async with two_hosts(forward=forward) as (cluster, one, two):
         three = await cluster.start()
         await all_have([three], IN_USE)
         cluster.silent.add(2)
@@ -97,7 +99,9 @@ async def test_a_failure_of_the_clusters_network_takes_nothing_out() -> None:
         await trio.sleep(15)
         assert not three.events.counts["backend_out"]
         cluster.silent.add(72)
-        await all_have([one, three], REMOVED, seconds=20)
+        await trio.sleep(15)
+        # Silence at a routed server's second address does not show that its host is dead, so it only loses its weight.
+        await all_have([one, three], REMOVED if forward == MASQUERADE else DRAINED)
 
 
 @on_virtual_clock

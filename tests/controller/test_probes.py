@@ -17,7 +17,21 @@ from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ForwardingMethod, Protocol
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Adjustments, Reason
-from tests.controller.backends import DAEMON_PORT, FAILED, HERE, PASSED, REFUSED, SILENT, WEB, Host, backend, key, web
+from tests.controller.backends import (
+    DAEMON_PORT,
+    FAILED,
+    HERE,
+    PASSED,
+    REFUSED,
+    SILENT,
+    WATCH_SECONDS,
+    WEB,
+    Host,
+    backend,
+    key,
+    web,
+)
+from tests.support.forwarding import MASQUERADE, also_routed_in_ci
 
 ROUTED = {"forward": ForwardingMethod.ROUTE}
 
@@ -91,9 +105,10 @@ def test_after_a_hiccup_one_silent_probe_is_enough_if_a_client_waits_too() -> No
     assert host.out() == {1: "waiting"}
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize(("failure", "seconds"), [(REFUSED, 0.01), (SILENT, 0.41)])
-def test_a_failing_backend_is_ejected_probed_with_back_off_and_returns(failure, seconds) -> None:
-    host = Host(web())
+def test_a_failing_backend_is_ejected_probed_with_back_off_and_returns(failure, seconds, forward: str) -> None:
+    host = Host(web(), forward=forward)
     host.fails(failure, 1)
     host.run(seconds)
     assert (host.out(), host.weights()[1]) == ({1: "ejected"}, 0)
@@ -110,8 +125,9 @@ def test_a_failing_backend_is_ejected_probed_with_back_off_and_returns(failure, 
     assert (host.states.ejections, host.states.retried, host.states.ejections_total) == ({}, {}, 1)
 
 
-def test_one_lost_probe_ejects_nothing() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_one_lost_probe_ejects_nothing(forward: str) -> None:
+    host = Host(web(), forward=forward)
     host.fails(SILENT, 1)
     host.run(0.1)
     host.answers.clear()
@@ -137,8 +153,8 @@ def test_the_result_of_a_backend_that_has_gone_is_ignored() -> None:
 
 
 def seconds_out(host: Host) -> float:
-    began = host.now
     host.fails(REFUSED, 1)
+    began = host.now
     host.run(0.2)
     host.answers.clear()
     while host.out():
@@ -146,15 +162,17 @@ def seconds_out(host: Host) -> float:
     return host.now - began
 
 
-def test_a_flapping_backend_stays_out_longer_each_time_until_it_has_been_steady() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_a_flapping_backend_stays_out_longer_each_time_until_it_has_been_steady(forward: str) -> None:
+    host = Host(web(), forward=forward)
     assert [seconds_out(host) for _ in range(8)] == pytest.approx([1, 3, 5, 9, 17, 33, 61, 61], abs=0.6)
     host.run(FLAP_SECONDS)
     assert seconds_out(host) < 1.3
 
 
-def test_a_flapping_backend_that_answers_is_used_when_nothing_else_works() -> None:
-    host = Host(web(2))
+@also_routed_in_ci
+def test_a_flapping_backend_that_answers_is_used_when_nothing_else_works(forward: str) -> None:
+    host = Host(web(2), forward=forward)
     for _ in range(3):
         seconds_out(host)
     host.fails(REFUSED, 1)
@@ -170,20 +188,27 @@ def test_a_flapping_backend_that_answers_is_used_when_nothing_else_works() -> No
     assert [one.reason for one in host.state.failed_open] == [Reason.EJECTED]
 
 
-def test_silent_backends_go_out_even_if_they_are_the_majority() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_silent_backends_go_out_even_if_they_are_the_majority(forward: str) -> None:
+    host = Host(web(), forward=forward)
     host.fails(SILENT, 1, 2, 3)
+    if forward != MASQUERADE:
+        host.run(WATCH_SECONDS)  # each is found by its own regular probe
     for _ in range(100):
         host.run(1)
         assert host.out() == dict.fromkeys((1, 2, 3), "ejected")
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("count", [1, 4])
-def test_silence_of_all_takes_nothing_out_and_is_reported(count: int) -> None:
-    host = Host(web(count))
+def test_silence_of_all_takes_nothing_out_and_is_reported(count: int, forward: str) -> None:
+    host = Host(web(count), forward=forward)
     host.answers = {key(number): SILENT for number in range(1, 5)}
     host.reports(SILENT, 1)
-    for _ in range(100):
+    # The first routed backend to be probed is out until the others have missed their regular probes too.
+    skipped_seconds = 0 if forward == MASQUERADE else WATCH_SECONDS + 0.5
+    host.run(skipped_seconds)
+    for _ in range(100 - round(10 * skipped_seconds)):
         host.run(0.1)
         assert host.out() == {}
     assert [one.reason for one in host.state.failed_open] == [Reason.EJECTED]
@@ -224,8 +249,9 @@ def test_a_host_whose_daemon_has_died_keeps_serving_after_one_probe() -> None:
     assert host.states.decision.hosts.unattended == {"10.0.0.1"}
 
 
-def test_a_host_whose_gossip_is_blocked_is_found_by_one_of_its_backends() -> None:
-    host = Host(VIP(WEB, (backend(2), backend(1, 80), backend(1, 81))))
+@also_routed_in_ci
+def test_a_host_whose_gossip_is_blocked_is_found_by_one_of_its_backends(forward: str) -> None:
+    host = Host(VIP(WEB, (backend(2), backend(1, 80), backend(1, 81))), forward=forward)
     host.answers |= {key(1, DAEMON_PORT): SILENT, key(1, 80): SILENT}
     host.hears(Gossip.SUSPECTED, 1)
     host.run(2)
@@ -252,8 +278,9 @@ def test_a_silent_host_loses_its_weight_then_its_rows_and_each_backend_returns_b
     assert (host.states.decision.cuts.dead, host.states.probes.hosts, host.states.ejections_total) == (set(), {}, 0)
 
 
-def test_a_pause_of_this_process_makes_no_host_dead() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_a_pause_of_this_process_makes_no_host_dead(forward: str) -> None:
+    host = Host(web(), forward=forward)
     host.answers["10.0.0.1"] = SILENT
     host.hears(Gossip.SUSPECTED, 1)
     host.run(0.5)
@@ -262,8 +289,9 @@ def test_a_pause_of_this_process_makes_no_host_dead() -> None:
     assert host.weights()[1] == 0
 
 
-def test_backends_that_a_source_has_dropped_meanwhile_are_dead_with_their_host() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_backends_that_a_source_has_dropped_meanwhile_are_dead_with_their_host(forward: str) -> None:
+    host = Host(web(), forward=forward)
     host.answers["10.0.0.4"] = SILENT
     host.hears(Gossip.SUSPECTED, 4)
     host.run(3)
@@ -281,10 +309,11 @@ def test_a_host_that_has_left_is_out_and_not_probed() -> None:
     assert (host.out(), host.probed, host.states.decision.cuts.dead) == ({1: "left"}, [], set())
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize(("protocol", "held"), [(Protocol.UDP, {2: 1}), (Protocol.SCTP, {1: 0, 2: 1})])
-def test_flows_stay_with_a_suspected_host_and_those_of_udp_leave_a_silent_one(protocol, held) -> None:
+def test_flows_stay_with_a_suspected_host_and_those_of_udp_leave_a_silent_one(protocol, held, forward: str) -> None:
     at = VIPKey(protocol, "11.0.0.1", 80)
-    host = Host(web(2, at))
+    host = Host(web(2, at), forward=forward)
     host.answers["10.0.0.1"] = SILENT
     host.hears(Gossip.SUSPECTED, 1)
     assert host.weights(at) == {1: 0, 2: 1}
@@ -294,8 +323,9 @@ def test_flows_stay_with_a_suspected_host_and_those_of_udp_leave_a_silent_one(pr
     assert host.weights(at) == {1: 1, 2: 1}
 
 
-def test_after_a_reboot_the_sources_http_check_must_pass_until_the_daemon_there_has_had_its_say() -> None:
-    host = Host(web())
+@also_routed_in_ci
+def test_after_a_reboot_the_sources_http_check_must_pass_until_the_daemon_there_has_had_its_say(forward: str) -> None:
+    host = Host(web(), forward=forward)
     host.knows(path_of=lambda _: "/health")
     host.answers = {"10.0.0.1": SILENT}
     host.hears(Gossip.SUSPECTED, 1)

@@ -11,6 +11,7 @@ from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.ipvs import Persistence
 from pyminuteman.vips.model import VIP, VIPKey
 from tests.controller.backends import REFUSED, SILENT, WEB, Host, backend, key, web
+from tests.support.forwarding import also_routed_in_ci
 
 UDP = VIPKey.udp("11.0.0.1", 80)
 BOTH, MOVED = {1: 1, 2: 1}, {1: 0, 2: 1}
@@ -27,8 +28,9 @@ def stays(host: Host, weights: dict[int, int], seconds: float, at: VIPKey = WEB)
         assert host.weights(at) == weights
 
 
-def test_pauses_move_nobody_however_many_there_are(settings: dict) -> None:
-    host = Host(web(2, **settings))
+@also_routed_in_ci
+def test_pauses_move_nobody_however_many_there_are(settings: dict, forward: str) -> None:
+    host = Host(web(2, **settings), forward=forward)
     for _ in range(5):
         host.fails(SILENT, 1)
         stays(host, BOTH, 2.5)
@@ -37,9 +39,10 @@ def test_pauses_move_nobody_however_many_there_are(settings: dict) -> None:
     assert host.states.ejections_total == 0
 
 
-def test_three_seconds_of_silence_move_them_while_a_plain_vip_does_not_wait(settings: dict) -> None:
+@also_routed_in_ci
+def test_three_seconds_of_silence_move_them_while_a_plain_vip_does_not_wait(settings: dict, forward: str) -> None:
     plain = VIPKey.tcp("11.0.0.2", 80)
-    host = Host(web(2, **settings), web(2, plain))
+    host = Host(web(2, **settings), web(2, plain), forward=forward)
     host.fails(SILENT, 1)
     stays(host, BOTH, 2.9)
     assert host.weights(plain) == MOVED
@@ -48,17 +51,19 @@ def test_three_seconds_of_silence_move_them_while_a_plain_vip_does_not_wait(sett
     assert host.states.ejections[WEB, key(1)] == 1
 
 
-def test_a_refusal_moves_them_at_once_and_a_silence_after_it_does_not_bring_them_back(settings: dict) -> None:
-    host = Host(web(2, **settings))
+@also_routed_in_ci
+def test_a_refusal_moves_them_at_once_and_a_silence_after_it_does_not_bring_them_back(settings: dict, forward: str) -> None:
+    host = Host(web(2, **settings), forward=forward)
     host.fails(REFUSED, 1)
     stays(host, MOVED, 1)
     host.answers[key(1)] = SILENT
     stays(host, MOVED, 10)
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("at", [WEB, UDP], ids=str)
-def test_a_suspected_host_keeps_its_clients_for_three_seconds(settings: dict, at: VIPKey) -> None:
-    host = Host(web(2, at, **settings))
+def test_a_suspected_host_keeps_its_clients_for_three_seconds(settings: dict, at: VIPKey, forward: str) -> None:
+    host = Host(web(2, at, **settings), forward=forward)
     host.answers["10.0.0.1"] = SILENT
     host.hears(Gossip.SUSPECTED, 1)
     stays(host, BOTH, 2.9, at)
@@ -66,9 +71,10 @@ def test_a_suspected_host_keeps_its_clients_for_three_seconds(settings: dict, at
     assert host.out(at) == {1: "suspect"}
 
 
+@also_routed_in_ci
 @pytest.mark.parametrize("are_members", [False, True])
-def test_nobody_moves_to_a_backend_that_is_silent_too(settings: dict, are_members: bool) -> None:
-    host = Host(web(2, **settings))
+def test_nobody_moves_to_a_backend_that_is_silent_too(settings: dict, are_members: bool, forward: str) -> None:
+    host = Host(web(2, **settings), forward=forward)
     host.answers = {"10.0.0.1": SILENT, "10.0.0.2": SILENT}
     for number in (1, 2):
         host.reports(SILENT, number)

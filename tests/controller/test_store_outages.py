@@ -19,6 +19,7 @@ from pyminuteman.membership import MembershipConfig
 from tests.controller.kernel_rig import WEB, vip
 from tests.controller.test_cluster_behaviour import all_have
 from tests.controller.virtual_cluster import HOST, open_cluster
+from tests.support.forwarding import also_with_route, method_of
 from tests.support.virtual_time import on_virtual_clock
 
 CHECK = HealthCheck("http", port=8008, path="/ready")
@@ -57,16 +58,17 @@ async def misses_results(node):
     return any(of_store_outage(await StatusReader(runner=node.runner, cluster="c", engine="etcd", zone="z").observe()))
 
 
+@also_with_route
 @pytest.mark.parametrize("whose", ["VIP", "source"])
 @on_virtual_clock
-async def test_roles_are_followed_during_an_outage_and_no_old_result_returns(monkeypatch, whose):
+async def test_roles_are_followed_during_an_outage_and_no_old_result_returns(monkeypatch, whose, forward: str):
     world = World(monkeypatch)
     async with open_cluster() as cluster:
         cluster.config = MembershipConfig(heartbeat_interval_seconds=2)
         one, two, client = [await cluster.start() for _ in range(3)]
         for node in (one, two):
             node.configure(health={"web": SourceHealthConfig(check=CHECK if whose == "source" else "syn")})
-            node.source.push([vip(WEB, 1, 2, check=CHECK if whose == "VIP" else None)])
+            node.source.push([vip(WEB, 1, 2, check=CHECK if whose == "VIP" else None, forward=method_of(forward))])
         await trio.sleep(10)
         world.problem, world.firewalled = "etcd cannot be reached", {1}
         await trio.sleep(20)

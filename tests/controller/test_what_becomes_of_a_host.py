@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -19,9 +20,9 @@ from pyminuteman.ipvs import ServiceKey
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.controller.test_cluster_behaviour import ANN
 from tests.controller.virtual_cluster import Cluster, Node, open_cluster
+from tests.support.forwarding import also_with_route, method_of
 from tests.support.virtual_time import on_virtual_clock
 
-CHECKED = vip(WEB, 8, 9, check=HealthCheck("tcp"))
 BEYOND_THE_LEASE_SECONDS = 70
 
 
@@ -30,8 +31,10 @@ def in_use(node: Node, key: ServiceKey) -> set[int]:
 
 
 class Day:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, forward: str) -> None:
         self.cluster = cluster
+        self.vip = partial(vip, forward=method_of(forward))
+        self.checked = self.vip(WEB, 8, 9, check=HealthCheck("tcp"))
         *self.others, self.host = cluster.nodes
 
     async def expect(self, *, after: float, web: set[int], uses_host: bool) -> None:
@@ -60,7 +63,7 @@ class Day:
 
     async def expect_return(self) -> None:
         await self.boot()
-        self.host.source.push([CHECKED])
+        self.host.source.push([self.checked])
         await self.expect(after=20, web={8, 9}, uses_host=True)
 
 
@@ -101,7 +104,7 @@ async def reinstalled(day: Day) -> None:
     await day.expect_paused_checks(uses_host=True)
     assert len((await day.others[0].status.observe()).members) == len(day.others)
     assert in_use(day.host, WEB) == {9}
-    day.host.source.push([vip(WEB, 7)])
+    day.host.source.push([day.vip(WEB, 7)])
     await day.expect(after=2, web={7}, uses_host=True)
 
 
@@ -122,8 +125,8 @@ async def forgotten(day: Day) -> None:
 async def replaced(day: Day) -> None:
     await day.die()
     await trio.sleep(15)
-    api = vip(API, 1, day.host.number)
-    day.others[0].source.push([api, vip(WEB, 7)])
+    api = day.vip(API, 1, day.host.number)
+    day.others[0].source.push([api, day.vip(WEB, 7)])
     await day.expect(after=2, web={7}, uses_host=False)
     day.others[0].source.push([api])
     for seconds in (2, BEYOND_THE_LEASE_SECONDS):
@@ -138,18 +141,19 @@ def test_every_row_of_the_table_is_walked() -> None:
     assert re.findall(r"^\| \*\*(.+?)\*\*", page, re.MULTILINE) == [row.__name__.replace("_", " ") for row in ROWS]
 
 
+@also_with_route
 @pytest.mark.heavy
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("row", [*ROWS, replaced])
 @on_virtual_clock
-async def test_the_other_nodes_do_what_the_page_says(row, count: int, tmp_path: Path) -> None:
+async def test_the_other_nodes_do_what_the_page_says(row, count: int, forward: str, tmp_path: Path) -> None:
     async with open_cluster() as cluster:
         cluster.disks, cluster.refusing = tmp_path, {8}
         for _ in range(count):
             await cluster.start()
-        day = Day(cluster)
-        day.host.source.push([CHECKED])
-        day.others[0].source.push([vip(API, 1, count)])
+        day = Day(cluster, forward)
+        day.host.source.push([day.checked])
+        day.others[0].source.push([day.vip(API, 1, count)])
         await day.expect(after=8, web={9}, uses_host=True)
         await row(day)

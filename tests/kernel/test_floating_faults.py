@@ -2,6 +2,8 @@
 
 The configuration and the VIPs are those of the manual, with its backends moved onto the LAN. Each test repairs what it has
 broken. How long a move takes is measured by the failure benchmark, and not here.
+
+Some tests are repeated with direct routing and a tunnel. The nodes' own programs cannot use such a VIP.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ import pytest
 from pyminuteman.api.client import DaemonClient
 from tests.conftest import ROOT
 from tests.support.documents import blocks
+from tests.support.forwarding import ROUTE, TUNNEL, also_with_route, also_with_tunnel
 from tests.support.lan import CLIENTS, DEVICE, Greeter, Host, Lan, mac_of
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -33,8 +36,8 @@ SOON_SECONDS = 3.0
 
 
 @pytest.fixture(scope="module")
-def lan(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lan]:
-    with Lan(tmp_path_factory.mktemp("lan"), 3) as made:
+def lan(forward: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lan]:
+    with Lan(tmp_path_factory.mktemp("lan"), 3, forward=forward) as made:
         made.start(SETTINGS, REMOTE_BACKENDS)
         yield made
 
@@ -61,7 +64,25 @@ def own_servers(lan: Lan, holder: int) -> Iterator[dict[Host, Greeter]]:
             yield servers
         finally:
             lan.say(REMOTE_BACKENDS)
-            lan.until(lambda: all(set(lan.greeting(node)) & set(lan.backends) for node in lan.nodes), "the first VIP is back")
+            lan.until(lambda: all(in_use(lan, node) == set(lan.backends) for node in lan.nodes), "the first VIP is back")
+            clients = CLIENTS if lan.is_routed else lan.nodes
+            lan.until(lambda: all(set(lan.greeting(client)) & set(lan.backends) for client in clients), "it works again")
+
+
+def in_use(lan: Lan, node: int) -> set[str]:
+    """The backends that get new connections in a node's kernel."""
+    with lan.cluster.table(node) as table:
+        return {row.address for rows in table.snapshot().values() for row in rows if row.weight}
+
+
+def wait_for_probes(lan: Lan, holder: int, stopped: str) -> None:
+    """A routed VIP has no second chance, so clients meet a stopped server until a probe or a check has found it."""
+    if lan.is_routed:
+        lan.until(lambda: in_use(lan, holder) - {stopped} == in_use(lan, holder) != set(), f"{stopped} is out")
+
+
+def has_only_failing_backends(lan: Lan, node: int) -> bool:
+    return any(problem["kind"] == "failed_open" for problem in lan.status(node)["problems"])
 
 
 def has_route(lan: Lan, node: int) -> bool:
@@ -126,6 +147,7 @@ def test_an_address_without_a_vip_is_let_go_and_opens_no_port(lan: Lan) -> None:
 # The holder's host and daemon
 
 
+@also_with_route
 def test_the_holder_dies_and_does_not_get_the_address_back(lan: Lan, holder: int) -> None:
     with lan.dead(holder):
         successor = lan.wait_for_holder(lan.others(holder))
@@ -155,6 +177,7 @@ def test_a_holder_that_leaves_hands_over_first(lan: Lan, holder: int) -> None:
         lan.cluster.start([holder])
 
 
+@also_with_route
 def test_a_crash_and_a_restart_of_the_daemon_keep_the_connections(lan: Lan) -> None:
     def restart(holder: int) -> None:
         lan.stop(holder, signal.SIGKILL)
@@ -174,6 +197,7 @@ def test_short_stalls_move_nothing(lan: Lan) -> None:
     lan.assert_stays_through(stall)
 
 
+@also_with_tunnel
 def test_a_daemon_that_stays_away_loses_the_address_for_good(lan: Lan, holder: int) -> None:
     with lan.frozen(holder):
         successor = lan.wait_for_holder(lan.others(holder))
@@ -225,6 +249,7 @@ def test_blocked_gossip_moves_nothing(lan: Lan, holder: int) -> None:
         lan.wait_until_calm()
 
 
+@also_with_tunnel
 def test_a_holder_without_a_carrier_lets_go(lan: Lan, holder: int) -> None:
     with lan.unplugged(holder):
         successor = lan.wait_for_holder(lan.others(holder))
@@ -269,6 +294,7 @@ def test_standbys_that_hear_nobody_take_nothing(lan: Lan, holder: int) -> None:
         lan.wait_until_calm()
 
 
+@also_with_route
 def test_both_sides_of_a_split_are_served(lan: Lan, holder: int) -> None:
     with own_servers(lan, holder):  # so that each side has a backend
         with lan.split_off(holder, "near"):
@@ -355,16 +381,22 @@ def test_a_node_that_answers_without_holding_is_named_with_the_fix(lan: Lan, hol
 # The backends
 
 
+@also_with_route
 def test_outside_clients_get_past_a_dead_backend_and_stay_if_all_die(lan: Lan, holder: int) -> None:
     first, second = lan.backends
     with lan.staying(holder):
         try:
             lan.greeters[first].close()
+            wait_for_probes(lan, holder, first)
             for client in 2 * CLIENTS:
                 assert lan.greeting(client, seconds=PATIENCE_SECONDS)[:1] == [second]
             lan.greeters[second].close()
-            for node in lan.nodes:
-                lan.wait_for_problem(node, f"n{holder} holds {lan.floating}, but", "does not work through it")
+            if lan.is_routed:  # the nodes test only their way to the servers' hosts, so just the backends are blamed
+                lan.until(lambda: all(has_only_failing_backends(lan, node) for node in lan.nodes), "all nodes know")
+                time.sleep(2 * WATCH_SECONDS)
+            else:
+                for node in lan.nodes:
+                    lan.wait_for_problem(node, f"n{holder} holds {lan.floating}, but", "does not work through it")
         finally:
             for backend in lan.backends:
                 lan.greeters[backend].close()
@@ -384,11 +416,29 @@ def test_a_holder_that_alone_loses_the_backends_hands_over(lan: Lan, holder: int
         lan.wait_for_holder(lan.others(holder))
 
 
+@pytest.mark.forwards(ROUTE, TUNNEL, in_ci=TUNNEL)
+def test_a_routed_address_leaves_a_holder_that_is_cut_off_and_stays_if_all_nodes_are(lan: Lan, holder: int) -> None:
+    servers = lan.real_servers.values()
+    with lan.staying(holder):
+        with lan.silenced(*servers):
+            for node in lan.nodes:
+                lan.wait_for_problem(node, f"n{holder} holds {lan.floating}, but", "does not work through it")
+            time.sleep(2 * WATCH_SECONDS)
+        lan.wait_until_calm()
+    with lan.kept_apart(holder, *servers):
+        successor = lan.wait_for_holder(lan.others(holder))
+    with lan.staying(successor):
+        lan.wait_until_calm()
+
+
+@also_with_tunnel
 def test_the_holders_own_server_sees_the_client_and_others_stand_in(lan: Lan, holder: int) -> None:
     with own_servers(lan, holder) as servers, lan.staying(holder):
         servers[holder].close()
+        wait_for_probes(lan, holder, lan.address(holder))
         for client in 2 * CLIENTS:
-            assert lan.greeting(client, seconds=PATIENCE_SECONDS)[1:] == [lan.address(holder)]
+            seen = lan.address(client if lan.is_routed else holder)
+            assert lan.greeting(client, seconds=PATIENCE_SECONDS)[1:] == [seen]
 
 
 # The holder's own settings

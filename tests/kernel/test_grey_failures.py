@@ -324,13 +324,13 @@ def test_a_silent_port_is_rescued_before_the_client_repeats_its_syn(site: Site, 
 class Collector(threading.Thread):
     """Keeps the datagrams that it gets, and answers them if it is told to."""
 
-    def __init__(self, site: Site, node: int, version: int, port: int, *, answers: bool) -> None:
+    def __init__(self, site: Site, node: int, version: int, port: int, *, answers: bool, address: str = "") -> None:
         super().__init__(daemon=True)
         self.received: set[bytes] = set()
         self.last_sender = ""
         self._answers, self._ends = answers, False
         self._socket = site.socket(node, version, socket.SOCK_DGRAM)
-        self._socket.bind((site.address(node, version), port))
+        self._socket.bind((address or site.address(node, version), port))
         self._socket.settimeout(0.2)
         self.start()
 

@@ -17,6 +17,7 @@ import pytest
 
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.forwarding import MASQUERADE, also_with_route
 from tests.support.twin_hosts import (
     BARE,
     DAEMONS,
@@ -74,6 +75,7 @@ class Day:
 
     def __init__(self, hosts: TwinHosts) -> None:
         self.hosts, self.cluster = hosts, hosts.cluster
+        self.clients = [client for client in CLIENTS if client.service in hosts.services]
         self.harm = {twin: Counter[str]() for twin in TWINS}
         self.homes: dict[Client, str] = {}
         """The backend of each client that must not move."""
@@ -85,7 +87,7 @@ class Day:
         """Wait until the daemons see each other and use all backends, and find out where the clients belong."""
         await asyncio.to_thread(until, self._is_calm, lambda: self.cluster.log(OURS)[-3000:], 120)
         self.homes = {}
-        answers = zip(CLIENTS, await self.visits(CLIENTS), strict=True)
+        answers = zip(self.clients, await self.visits(self.clients), strict=True)
         self.homes = {client: name for client, name in answers if client.service.kind in KEEPING_CLIENTS}
 
     def _is_calm(self) -> bool:
@@ -96,7 +98,7 @@ class Day:
         except DaemonUnreachable:
             return False
         in_use = sum(row["state"] == "in" for vips in tables for vip in vips for row in vip["backends"])
-        return in_use == len(tables) * sum(1 if service.kind.has_backup else 2 for service in SERVICES)
+        return in_use == len(tables) * sum(1 if service.kind.has_backup else 2 for service in self.hosts.services)
 
     async def visit(self, client: Client, request: bytes = QUICK) -> str:
         """Make one request on a new connection."""
@@ -121,7 +123,7 @@ class Day:
         async with asyncio.TaskGroup() as group:
             happening = group.create_task(asyncio.to_thread(event))
             while not happening.done():
-                group.create_task(self.visits(CLIENTS))
+                group.create_task(self.visits(self.clients))
                 await asyncio.sleep(0.7)
 
     async def use(self, connections: Iterable[Connection], when: str) -> None:
@@ -134,7 +136,7 @@ class Day:
     async def live(self, events: Callable[[Day], Awaitable[None]]) -> None:
         await self.settle()
         with contextlib.ExitStack() as stack:
-            idle = [stack.enter_context(contextlib.closing(Connection(self.hosts, client))) for client in CLIENTS * 2]
+            idle = [stack.enter_context(contextlib.closing(Connection(self.hosts, client))) for client in self.clients * 2]
             for connection in idle:
                 await self.use([connection], "before the day")
             await events(self)
@@ -172,7 +174,7 @@ async def the_own_link_is_away(day: Day) -> None:
     await asyncio.to_thread(day.cluster.namespaces.take_down, TWINS)
     await asyncio.sleep(LINK_AWAY_SECONDS)
     # A VIP that fails closed has been told to refuse new connections while its checks fail.
-    waiting = asyncio.create_task(day.visits(one for one in CLIENTS if one.service.kind is not FAILING_CLOSED))
+    waiting = asyncio.create_task(day.visits(one for one in day.clients if one.service.kind is not FAILING_CLOSED))
     await asyncio.sleep(2)
     await asyncio.to_thread(day.cluster.namespaces.bring_up, TWINS)
     await waiting
@@ -190,13 +192,13 @@ async def the_daemons_restart(day: Day) -> None:
 
     restarting = asyncio.create_task(asyncio.to_thread(restart))
     while not restarting.done():
-        await day.visits(CLIENTS)
+        await day.visits(day.clients)
         await asyncio.sleep(0.3)
     await restarting
 
 
 async def a_few_requests_are_slow(day: Day) -> None:
-    weighted = [client for client in CLIENTS if client.service.kind is WEIGHTED]
+    weighted = [client for client in day.clients if client.service.kind is WEIGHTED]
     cycle = sum(WEIGHTED.weights)
     for _ in range(12 * cycle):  # the canary earns a record of quick answers, beside which the main backend will look bad
         await day.visits(weighted)
@@ -207,10 +209,10 @@ async def a_few_requests_are_slow(day: Day) -> None:
     async with asyncio.TaskGroup() as group:
         for _ in range(8):
             await asyncio.sleep(0.4)  # the rules sample only so many connections in a second
-            group.create_task(day.visits([client for client in CLIENTS if not client.source], SLOW))
+            group.create_task(day.visits([client for client in day.clients if not client.source], SLOW))
         await asyncio.sleep(3)
         rounds = [await day.visits(weighted) for _ in range(2 * cycle)]
-        await day.visits(CLIENTS)
+        await day.visits(day.clients)
         day.hosts.slow_ones_end.set()
     for client, answers in zip(weighted, zip(*rounds, strict=True), strict=True):
         if answers.count(SECOND) > 4:  # twice its share
@@ -224,9 +226,11 @@ def runner() -> Iterator[asyncio.Runner]:
 
 
 @pytest.fixture(scope="module")
-def hosts(runner: asyncio.Runner, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwinHosts]:
+def hosts(runner: asyncio.Runner, forward: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwinHosts]:
     with DaemonCluster(SIZE, tmp_path_factory.mktemp("days")) as cluster, contextlib.ExitStack() as stack:
-        made = TwinHosts(cluster, SERVICES, stack)
+        # Another node would balance routed packets again.
+        services = [service for service in SERVICES if forward == MASQUERADE or NODE not in service.places]
+        made = TwinHosts(cluster, services, forward, stack)
         runner.run(made.start())
         runner.run(Day(made).settle())  # these visits do not count, because the VIPs' addresses follow the table
         yield made
@@ -243,6 +247,7 @@ def hosts(runner: asyncio.Runner, tmp_path_factory: pytest.TempPathFactory) -> I
         the_own_link_is_away,
     ],
 )
+@also_with_route
 def test_a_vip_does_no_worse_than_plain_ipvs(
     runner: asyncio.Runner, hosts: TwinHosts, events: Callable[[Day], Awaitable[None]]
 ) -> None:

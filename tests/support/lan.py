@@ -5,6 +5,8 @@
          observer ---+-- servers
                      +-- nodes 0, 1, ...
 
+With direct routing or a tunnel, each backend is a machine of its own, because both have the floating address.
+
 The LAN's addresses are those of docs/how-to/floating-address.md. No client ever asks again for a MAC address that it has
 learnt, so only an announcement can lead it to a new holder, however long a test waits.
 """
@@ -27,6 +29,7 @@ from pyminuteman.host.floating.leases import LEASE_SECONDS
 from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.owned_namespaces import run_command, run_lines, thread_inside
+from tests.support.forwarding import MASQUERADE, TUNNEL, open_tunnels, prepare_real_server
 from tests.support.listeners import end_listener
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -36,6 +39,7 @@ Host = int | str
 DEVICE = "lan0"
 CLIENTS = ("near", "far")
 _NUMBERS = {"near": 101, "stranger": 102, "observer": 103, "servers": 104, "router": 254}
+_REAL_SERVERS = {"server5": 5, "server6": 6}
 _SO_RCVBUFFORCE = 33
 
 
@@ -48,7 +52,7 @@ def mac_of(host: Host) -> str:
 
 
 def _number(host: Host) -> int:
-    return host + 1 if isinstance(host, int) else _NUMBERS[host]
+    return host + 1 if isinstance(host, int) else (_NUMBERS | _REAL_SERVERS)[host]
 
 
 def _family(address: str) -> socket.AddressFamily:
@@ -136,15 +140,21 @@ class Lan:
     Attributes:
         cluster: The daemons. Its last namespace has no daemon, and is the machine ``servers``.
         backends: The addresses of that machine's backends. Each has a :class:`Greeter` on port 8080.
+        real_servers: The machines of routed backends, by address. Their greeters listen on port 80 of all addresses.
     """
 
-    def __init__(self, directory: Path, size: int, *, ipv6: bool = False, second_network: bool = False) -> None:
+    def __init__(
+        self, directory: Path, size: int, *, ipv6: bool = False, second_network: bool = False, forward: str = MASQUERADE
+    ) -> None:
+        self.forward, self.is_routed = forward, forward != MASQUERADE
         self.nodes, self.ipv6, self._has_second_network = range(size), ipv6, second_network
         self.floating = self.on_lan(10)
         self.backends = [self.on_lan(5), self.on_lan(6)]
         if second_network:
             self.backends = ["fd00::5", "fd00::6"] if ipv6 else ["10.0.0.5", "10.0.0.6"]
-        self.hosts: dict[str, Host] = {mac_of(host): host for host in (*self.nodes, *_NUMBERS)}
+        self.real_servers = {self.address(host): host for host in _REAL_SERVERS if self.is_routed}
+        self._machines = (*_NUMBERS, *self.real_servers.values())
+        self.hosts: dict[str, Host] = {mac_of(host): host for host in (*self.nodes, *self._machines)}
         self._stem = owned_namespaces.unused_stem()
         with ExitStack() as stack:
             self.cluster = stack.enter_context(DaemonCluster(size + 1, directory, ipv6=ipv6))
@@ -170,7 +180,12 @@ class Lan:
         return f"2001:db8::{number}" if self.ipv6 else f"192.0.2.{number}"
 
     def address(self, host: Host) -> str:
-        return self.on_lan(_number(host))
+        return self._far_link[1] if host == "far" else self.on_lan(_number(host))
+
+    @property
+    def _far_link(self) -> tuple[str, str]:
+        """The addresses of the router and the far client."""
+        return ("2001:db8:1::1", "2001:db8:1::2") if self.ipv6 else ("203.0.113.1", "203.0.113.2")
 
     def second_address(self, node: int) -> str:
         spaces = self.cluster.namespaces
@@ -203,7 +218,7 @@ class Lan:
         return f"{address}/64 nodad" if self.ipv6 else f"{address}/24"
 
     def _build(self) -> None:
-        run_lines(f"netns add {self.namespace(host)}" for host in ("switch", "far", *_NUMBERS) if host != "servers")
+        run_lines(f"netns add {self.namespace(host)}" for host in ("switch", "far", *self._machines) if host != "servers")
         version = "ipv6" if self.ipv6 else "ipv4"
         for host in ("switch", "far", *self.hosts.values()):
             self.sysctl(host, "ipv6/conf/default/disable_ipv6", int(host == "switch" or not self.ipv6))
@@ -230,7 +245,7 @@ class Lan:
         return lines if host == "router" else [*lines, f"route replace default via {self.address('router')}"]
 
     def _build_far(self) -> None:
-        router, far = ("2001:db8:1::1", "2001:db8:1::2") if self.ipv6 else ("203.0.113.1", "203.0.113.2")
+        router, far = self._far_link
         link = f"link add wan up type veth peer name wan netns {self.namespace('far')}"
         self.ip("router", link, f"address add {self.with_prefix(router)} dev wan")
         self.ip("far", f"address add {self.with_prefix(far)} dev wan", "link set wan up", f"route add default via {router}")
@@ -241,9 +256,20 @@ class Lan:
             for node in self.nodes:
                 self.ip(node, *(f"route add {one} via {self.second_address(len(self.nodes))}" for one in self.backends))
             return
-        self.ip("servers", *(f"address add {self.with_prefix(backend)} dev {DEVICE}" for backend in self.backends))
+        if self.is_routed:
+            self._prepare_real_servers()
+        else:
+            self.ip("servers", *(f"address add {self.with_prefix(backend)} dev {DEVICE}" for backend in self.backends))
         for host in (*self.nodes, "servers"):
             self.ip(host, "link delete eth0")
+
+    def _prepare_real_servers(self) -> None:
+        for host in self.real_servers.values():
+            with self.inside(host):
+                prepare_real_server(self.forward, [self.floating])
+        for node in self.nodes if self.forward == TUNNEL else ():  # a node can be a backend too
+            with self.inside(node):
+                open_tunnels()
 
     def new_mac(self, host: Host) -> str:
         """A MAC address for one more device of a machine."""
@@ -277,8 +303,13 @@ class Lan:
         until(lambda: "state disabled" not in self.run("switch", "bridge link show"), "the switch forwards on all ports")
 
     def start_backend(self, backend: str) -> None:
-        with self.inside("servers"):
-            self.greeters[backend] = Greeter(backend, backend, 8080)
+        listens_at = (self._any_address, 80) if self.is_routed else (backend, 8080)
+        with self.inside(self.real_servers.get(backend, "servers")):
+            self.greeters[backend] = Greeter(backend, *listens_at)
+
+    @property
+    def _any_address(self) -> str:
+        return "::" if self.ipv6 else "0.0.0.0"  # noqa: S104 - in its own namespace
 
     @contextmanager
     def serving(self, hosts: Iterable[Host], port: int) -> Iterator[dict[Host, Greeter]]:
@@ -287,7 +318,7 @@ class Lan:
             greeters = {}
             for host in hosts:
                 with self.inside(host):
-                    greeter = Greeter(str(host), "::" if self.ipv6 else "0.0.0.0", port)  # noqa: S104 - in its own namespace
+                    greeter = Greeter(str(host), self._any_address, port)
                 greeters[host] = stack.enter_context(closing(greeter))
             yield greeters
 
@@ -317,6 +348,8 @@ class Lan:
         return f'[[vip]]\nlisten = "tcp://{place(address or self.floating, 80)}"\nbackend = [{entries}]\n'
 
     def say(self, vips: str) -> None:
+        if self.is_routed:  # only masquerading can change the port
+            vips = vips.replace("[[vip]]", f'[[vip]]\nforward = "{self.forward}"').replace("8080", "80")
         for node in self.nodes:
             self.cluster.say(node, vips)
 
@@ -499,6 +532,10 @@ class Lan:
     def split_off(self, *hosts: Host) -> AbstractContextManager[None]:
         """They reach only each other on the LAN."""
         return self._ports(hosts, "master apart", "master main")
+
+    def kept_apart(self, *hosts: Host) -> AbstractContextManager[None]:
+        """They reach all others on the LAN, but not each other."""
+        return self._ports(hosts, "type bridge_slave isolated on", "type bridge_slave isolated off")
 
     @contextmanager
     def dead(self, node: int) -> Iterator[None]:

@@ -1,6 +1,9 @@
 """Two hosts with the same services and backends. One runs a daemon, and the other has a plain IPVS table that never changes.
 
 Servers and clients are tasks of one asyncio loop, because a guest is too slow for a thread per connection.
+
+A director's own clients can use a routed VIP only if they bind to another address than the VIP, and the host accepts replies
+that come from one of its own addresses. So the twins are set up in that way.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.owned_namespaces import run_command, run_lines
 from tests.support.containment import require_own_modules
+from tests.support.forwarding import MASQUERADE, ROUTE, TUNNEL, prepare_real_server
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 
@@ -30,11 +34,13 @@ TWINS = (OURS, PLAIN)
 LOCAL = -1
 """As the place of a backend, it stands for the client's own host."""
 PLACES = {NODE: "on a node", BARE: "without a daemon", OTHER_BARE: "without a daemon", LOCAL: "local"}
-SOURCES = ("", "172.18.0.1", "172.18.0.2", "172.18.0.3")
-"""The addresses that clients can bind to. With the first, the kernel chooses."""
+SOURCES = range(4)
+"""The numbers of the addresses that clients can bind to. With the first, the kernel chooses, unless the VIP is routed."""
 MAIN, SECOND = "main", "second"
 """What a VIP's two backends answer."""
 QUICK, SLOW = b"q", b"s"
+_IPVSADM_OPTIONS = {MASQUERADE: "-m", ROUTE: "-g", TUNNEL: "-i"}
+_IP_FREEBIND = 15
 
 
 @dataclass(frozen=True)
@@ -76,13 +82,18 @@ class Service:
 class Client:
     twin: int
     service: Service
-    source: str = ""
+    source: int = 0
+
+
+def source_address(twin: int, source: int) -> str:
+    return f"172.18.{twin}.{source}"
 
 
 class TwinHosts:
     """The servers answer a SLOW request only while ``slow_ones_end`` is set."""
 
-    def __init__(self, cluster: DaemonCluster, services: Sequence[Service], stack: contextlib.ExitStack) -> None:
+    def __init__(self, cluster: DaemonCluster, services: Sequence[Service], forward: str, stack: contextlib.ExitStack) -> None:
+        self.forward, self.is_routed = forward, forward != MASQUERADE
         self.cluster, self.services, self._stack = cluster, services, stack
         self.slow_ones_end = asyncio.Event()
 
@@ -93,9 +104,13 @@ class TwinHosts:
         for service in self.services:
             names = {host: name for twin in TWINS for host, name in zip(service.hosts(twin), (MAIN, SECOND), strict=True)}
             for host, name in names.items():
-                await self._serve(service, host, name.encode())
+                await self._serve(service, host, self.cluster.address(host), name.encode())
+                if self.is_routed:
+                    await self._serve(service, host, service.address, name.encode())
         for twin in TWINS:
-            self._add_addresses(twin, SOURCES[1:])
+            self._add_addresses(twin, [source_address(twin, source) for source in SOURCES])
+        if self.is_routed:
+            self._let_replies_bypass_ipvs()
         self._write_plain_table()
         require_own_modules()
         run_command([tool("modprobe", "kmod"), "sch_plug"])
@@ -123,6 +138,15 @@ class TwinHosts:
         self._plug("change", hosts, "release_indefinite")
         return time.perf_counter() - began
 
+    def _let_replies_bypass_ipvs(self) -> None:
+        for host in (BARE, OTHER_BARE):
+            with self.cluster.namespaces.inside(host):
+                prepare_real_server(self.forward, [service.address for service in self.services])
+                run_lines(f"route add {source_address(twin, 0)}/24 via {self.cluster.address(twin)}" for twin in TWINS)
+        for twin in TWINS:
+            with self.cluster.namespaces.inside(twin):
+                write_sysctl("net.ipv4.conf.all.accept_local", "1")
+
     def _plug(self, verb: str, hosts: Sequence[int], order: str) -> None:
         lines = [f"qdisc {verb} dev n{host} root plug {order}" for host in hosts]
         run_lines(lines, namespace=self.cluster.namespaces.hub, command="tc")
@@ -133,6 +157,7 @@ class TwinHosts:
     def _definition(self, service: Service) -> str:
         kind = service.kind
         text = f'[[vip]]\nlisten = "{kind.protocol}://{service.address}:{service.port}"\n{kind.settings}\n'
+        text += f'forward = "{self.forward}"\n'
         for host, weight in zip(service.hosts(OURS), kind.weights, strict=True):
             text += f'[[vip.backend]]\naddress = "{self.cluster.address(host)}"\nport = {service.port}\nweight = {weight}\n'
         return text + ("backup = true\n" if kind.has_backup else "")
@@ -143,16 +168,21 @@ class TwinHosts:
             key = f"--{service.kind.protocol}-service {service.address}:{service.port}"
             rules += f"-A {key} {service.kind.options}\n"
             for host, weight in zip(service.hosts(PLAIN), service.kind.weights, strict=True):
-                rules += f"-a {key} -r {self.cluster.address(host)}:{service.port} -m -w {weight}\n"
+                rules += (
+                    f"-a {key} -r {self.cluster.address(host)}:{service.port} {_IPVSADM_OPTIONS[self.forward]} -w {weight}\n"
+                )
         self._add_addresses(PLAIN, [service.address for service in self.services])
         with self.cluster.namespaces.inside(PLAIN):
             run_command([tool("ipvsadm"), "--restore"], rules)
+            if self.is_routed:
+                return
             run_command([tool("iptables"), "-w", "-t", "nat", "-A", "POSTROUTING", "-o", "eth0", "-j", "MASQUERADE"])
             write_sysctl("net.ipv4.vs.conntrack", "1")
 
-    async def _serve(self, service: Service, host: int, name: bytes) -> None:
+    async def _serve(self, service: Service, host: int, address: str, name: bytes) -> None:
         listener = self._stack.enter_context(self.socket(host, service))
-        listener.bind((self.cluster.address(host), service.port))
+        listener.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)  # the host gets the VIP's address later
+        listener.bind((address, service.port))
 
         async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with contextlib.closing(writer), contextlib.suppress(OSError):
@@ -180,6 +210,7 @@ class Connection:
     def __init__(self, hosts: TwinHosts, client: Client) -> None:
         self.client = client
         self._socket = hosts.socket(client.twin, client.service)
+        self._source = source_address(client.twin, client.source) if client.source or hosts.is_routed else ""
         self._is_open = False
 
     def close(self) -> None:
@@ -192,7 +223,7 @@ class Connection:
             async with asyncio.timeout(PATIENCE_SECONDS):
                 if not self._is_open:
                     self._is_open = True
-                    self._socket.bind((self.client.source, 0))
+                    self._socket.bind((self._source, 0))
                     await loop.sock_connect(self._socket, (service.address, service.port))
                 if service.kind.protocol == "udp":
                     return await self._ask_repeatedly(request)
