@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.signs_of_life import OpenConnections
-from pyminuteman.ipvs import Destination, Service
+from pyminuteman.ipvs import Destination, ForwardingMethod, Service
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates, ServiceStatistics
-from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.backends import DAEMON_PORT, HERE, PASSED, REFUSED, SILENT, WEB, Host, key
 from tests.support.forwarding import MASQUERADE, also_routed_in_ci
 
@@ -79,6 +81,17 @@ def test_a_server_whose_queue_is_full_keeps_its_connections(sign: str, forward: 
         return
     assert seconds is None
     assert host.weights() == {1: 0, 2: 1}
+
+
+def test_a_routed_server_whose_firewall_allows_only_the_vip_keeps_its_connections_and_is_used_again() -> None:
+    host = Watched()
+    host.states.probes.forget(FIRST.key)  # nothing has reported it, and it has never answered
+    host.claim(replace(host.table.vips[WEB], settings=VIPSettings(forward=ForwardingMethod.ROUTE)))
+    assert host.seconds_until_cut() is None
+    assert (host.weights(), host.out()) == ({1: 0, 2: 1}, {1: "never_answered"})
+    host.fails(REFUSED, 2)
+    assert host.seconds_until_cut() is None
+    assert host.weights() == {1: 1, 2: 0}
 
 
 def test_icmp_errors_that_ipvs_counts_as_packets_are_no_sign_of_life() -> None:
