@@ -462,6 +462,7 @@ def test_replies_pass_the_firewall_of_docker(lan: Lan, holder: int) -> None:
         lan.wait_for_holder([holder])
 
 
+@also_with_route
 def test_a_firewall_that_stops_all_clients_moves_the_address(lan: Lan, holder: int) -> None:
     rule = f"INPUT -i {DEVICE} -p tcp --dport 80 -j DROP"
     with lan.changed(holder, f"iptables -A {rule}", f"iptables -D {rule}"):
