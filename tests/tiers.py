@@ -36,7 +36,7 @@ FOR_COVERAGE = (
     "controller/test_sync_schedule.", "controller/test_work_of_absences.", "controller/test_store_outages.",
     "controller/test_yielding.", "controller/test_caps.", "membership/test_restarts.",
 )  # fmt: skip
-"""Costly files that coverage needs. `make test` leaves out those of their tests that `make coverage` runs."""
+"""Costly files that coverage needs. Those of their tests that `make coverage` runs are left to `make test-heavy`."""
 
 COMPACT_KERNEL_SET = ("contracts/", "kernel/test_ipvsadm_parity.", "kernel/test_traffic.")
 """The tests on a real kernel that `make test` runs, unless they are heavy. All others with the mark ``kernel`` are long."""
@@ -54,6 +54,11 @@ LONG = {
     "failure detection in real time": ("membership/test_frozen_interpreter", "membership/test_pulse", "netns/"),
     "the tools that test and measure": ("benchmarks/", "soak/", "testing/"),
 }  # fmt: skip
+LENGTHY = (
+    "api/web/test_live_page.", "docs/test_compose.", "docs/test_deploy.", "docs/test_untidy_host.",
+    "examples/test_docker_example.", "kernel/test_redis_failover.", "kernel/test_registry_restarts.",
+)  # fmt: skip
+"""Files whose long tests take minutes. Shorter tests in CI cover the same parts."""
 BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")
 """Long tests that compute and hardly wait, unless they need a kernel."""
 DETERMINISTIC = (
@@ -146,6 +151,7 @@ MARKS = {
     "slow": is_slow,
     "heavy": is_heavy,
     "for_coverage": lambda item: name_of(item).startswith(FOR_COVERAGE),
+    "lengthy": lambda item: is_long(item) and name_of(item).startswith(LENGTHY),
     "batch": is_batch,
     "simulation": is_simulation,
     "real_time": is_real_time,

@@ -1,5 +1,5 @@
 # This workflow has never been run on GitHub. It has only been checked with actionlint.
-# It calls the same make targets as .ci/run, and test-variants. Each job begins on a clean checkout, and installs what it needs.
+# It calls the same make targets as .ci/run, and the rest of test-all. Each job begins on a clean checkout, and installs what it needs.
 name: CI
 
 on:
@@ -23,7 +23,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [lint, demo, docs, test, test-heavy, coverage, test-simulations, test-long, test-variants]
+        target: [lint, demo, docs, test, test-heavy, coverage, test-simulations, test-long, test-lengthy, test-variants]
     # The tests are known to work on Debian, which has User-Mode Linux. They create namespaces and mounts, so they need privileges.
     # User-Mode Linux keeps its memory in /dev/shm, and must be able to execute it.
     container:
