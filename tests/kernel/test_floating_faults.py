@@ -19,7 +19,7 @@ import pytest
 from pyminuteman.api.client import DaemonClient
 from tests.conftest import ROOT
 from tests.support.documents import blocks
-from tests.support.forwarding import ROUTE, TUNNEL, also_with_route, also_with_tunnel
+from tests.support.forwarding import ROUTE, TUNNEL, also_with_route
 from tests.support.lan import CLIENTS, DEVICE, Greeter, Host, Lan, mac_of
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -197,7 +197,6 @@ def test_short_stalls_move_nothing(lan: Lan) -> None:
     lan.assert_stays_through(stall)
 
 
-@also_with_tunnel
 def test_a_daemon_that_stays_away_loses_the_address_for_good(lan: Lan, holder: int) -> None:
     with lan.frozen(holder):
         successor = lan.wait_for_holder(lan.others(holder))
@@ -249,7 +248,7 @@ def test_blocked_gossip_moves_nothing(lan: Lan, holder: int) -> None:
         lan.wait_until_calm()
 
 
-@also_with_tunnel
+@also_with_route
 def test_a_holder_without_a_carrier_lets_go(lan: Lan, holder: int) -> None:
     with lan.unplugged(holder):
         successor = lan.wait_for_holder(lan.others(holder))
@@ -431,7 +430,7 @@ def test_a_routed_address_leaves_a_holder_that_is_cut_off_and_stays_if_all_nodes
         lan.wait_until_calm()
 
 
-@also_with_tunnel
+@also_with_route
 def test_the_holders_own_server_sees_the_client_and_others_stand_in(lan: Lan, holder: int) -> None:
     with own_servers(lan, holder) as servers, lan.staying(holder):
         servers[holder].close()

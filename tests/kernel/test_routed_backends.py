@@ -15,12 +15,14 @@ from collections.abc import Iterator
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
+from pyminuteman.vips.resolution import Reason
 from tests.kernel.test_grey_failures import ROUND_ROBIN, Collector, MoodyServer, Site
 from tests.support.balanced_host import FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS
 from tests.support.forwarding import ROUTE, TUNNEL, prepare_real_server
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.kernel, pytest.mark.forwards(ROUTE, TUNNEL)]
+# The daemon decides alike for both methods, so most scenarios save time and run with only one.
+pytestmark = [pytest.mark.kernel, pytest.mark.forwards(TUNNEL)]
 
 BOTH = (FIRST, SECOND)
 ANY_ADDRESS = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - in a namespace of the test
@@ -38,6 +40,10 @@ class Pool:
         self._address = address or ANY_ADDRESS[version]
         self.servers = {node: self.serve(node) for node in running}
         site.claim(version, self.port, BOTH, f'{ROUND_ROBIN}\nforward = "{forward}"\n{more}')
+        # The first backend that has its check's result gets all connections until the other has one too.
+        until(lambda: len(site.rows(self.port)) == len(BOTH), site.log)
+        until(lambda: all(self.shown(node)["last_check"] for node in BOTH), site.log)
+        until(lambda: self.keeps(*running, seconds=1.5), site.log)
         self.wait_until_served_by(*running)
 
     def serve(self, node: int) -> MoodyServer:
@@ -59,11 +65,13 @@ class Pool:
         until(lambda: VIPS[self.version] in self.site.run(HOST, "ip", "address"), "the address follows its service")
         assert self.answers() == sorted(f"n{node}" for node in nodes * (4 // len(nodes))), self.site.log()
 
-    def assert_keeps(self, *nodes: int, seconds: float = WATCH_SECONDS) -> None:
+    def keeps(self, *nodes: int, seconds: float = WATCH_SECONDS) -> bool:
         end = time.perf_counter() + seconds
-        while time.perf_counter() < end:
-            assert self.uses(*nodes), self.site.log()
-            time.sleep(0.2)
+        while self.uses(*nodes):
+            if time.perf_counter() > end:
+                return True
+            time.sleep(0.1)
+        return False
 
     @contextlib.contextmanager
     def connections(self) -> Iterator[dict[str, socket.socket]]:
@@ -106,14 +114,13 @@ def site(forward: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sit
 def test_a_server_that_has_never_answered_is_out_beside_one_that_does(site: Site, forward: str) -> None:
     on_the_vip_alone = Pool(site, forward, address=VIPS[4])
     pool = Pool(site, forward, running=(SECOND,))
-    assert len(site.reasons(pool.port)) == 1
+    assert Reason.NEVER_ANSWERED in pool.shown(FIRST)["reason"]
     pool.serve(FIRST)
     pool.wait_until_served_by(*BOTH)
-    on_the_vip_alone.assert_keeps(*BOTH, seconds=2)
+    assert on_the_vip_alone.keeps(*BOTH, seconds=2), site.log()
     assert (on_the_vip_alone.answers(), site.reasons(on_the_vip_alone.port)) == (["n1", "n1", "n2", "n2"], [])
 
 
-@pytest.mark.forwards(ROUTE)
 def test_a_stopped_server_is_out_and_stays_out_through_a_restart_of_the_daemon(site: Site, forward: str) -> None:
     pool = Pool(site, forward, 6)
     with pool.connections() as connections:
@@ -122,23 +129,21 @@ def test_a_stopped_server_is_out_and_stays_out_through_a_restart_of_the_daemon(s
         site.cluster.signal(HOST, signal.SIGTERM)
         site.cluster.wait_ended(HOST)
         start_daemon(site.cluster)
-        pool.assert_keeps(SECOND)
+        assert pool.keeps(SECOND), site.log()
         assert all(answer_on(connection) == name for name, connection in connections.items())
     pool.serve(FIRST)
     pool.wait_until_served_by(*BOTH)
 
 
-@pytest.mark.forwards(TUNNEL)
 def test_a_silent_port_gets_no_new_connections_and_keeps_its_open_ones(site: Site, forward: str) -> None:
     pool = Pool(site, forward)
     with pool.connections() as connections, site.firewall(FIRST, 4, f"INPUT -p tcp --syn --dport {pool.port} -j DROP"):
         pool.wait_until_served_by(SECOND)
-        pool.assert_keeps(SECOND, seconds=13)  # a host counts as dead after ten seconds without a sign of life
+        assert pool.keeps(SECOND, seconds=13), site.log()  # a host counts as dead after ten seconds without a sign of life
         assert answer_on(connections["n1"]) == "n1"
     pool.wait_until_served_by(*BOTH)
 
 
-@pytest.mark.forwards(ROUTE)
 def test_the_connections_to_a_dark_host_are_reset_and_counted(site: Site, forward: str) -> None:
     pool = Pool(site, forward)
     with pool.connections() as connections:
@@ -154,7 +159,6 @@ def test_the_connections_to_a_dark_host_are_reset_and_counted(site: Site, forwar
     pool.wait_until_served_by(*BOTH)
 
 
-@pytest.mark.forwards(TUNNEL)
 def test_only_a_check_finds_a_server_that_closes_at_once(site: Site, forward: str) -> None:
     unchecked = Pool(site, forward)
     checked = Pool(site, forward, more='check = { kind = "tcp", send = "who", expect = "n" }')

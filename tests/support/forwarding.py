@@ -14,7 +14,6 @@ MASQUERADE, ROUTE, TUNNEL = FORWARDS = ("masquerade", "route", "tunnel")
 also_routed = pytest.mark.forwards(*FORWARDS)
 also_routed_in_ci = pytest.mark.forwards(*FORWARDS, in_ci=ROUTE)
 also_with_route = pytest.mark.forwards(MASQUERADE, ROUTE)
-also_with_tunnel = pytest.mark.forwards(MASQUERADE, TUNNEL)
 
 
 def method_of(forward: str) -> ForwardingMethod:
