@@ -136,6 +136,12 @@ def test_a_new_backend_waits_for_the_default_check_only_if_it_has_no_second_chan
     assert host.weights() == {1: 1, 2: 1}
 
 
+def test_the_first_backend_of_a_new_routed_vip_to_pass_does_not_get_all_clients() -> None:
+    host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="syn")
+    host.checked({1: PASSES})
+    assert host.weights() == {1: 1, 2: 1}
+
+
 @pytest.mark.parametrize("is_second_healthy", [True, False])
 def test_a_restart_uses_the_unhealthy_container_that_was_healthy_last(is_second_healthy) -> None:
     first, second = (replace(backend(number), is_halted=True, backup=True) for number in (1, 2))

@@ -40,7 +40,7 @@ class Pool:
         self._address = address or ANY_ADDRESS[version]
         self.servers = {node: self.serve(node) for node in running}
         site.claim(version, self.port, BOTH, f'{ROUND_ROBIN}\nforward = "{forward}"\n{more}')
-        # The first backend that has its check's result gets all connections until the other has one too.
+        # All backends of a new VIP are in use until their checks have results.
         until(lambda: len(site.rows(self.port)) == len(BOTH), site.log)
         until(lambda: all(self.shown(node)["last_check"] for node in BOTH), site.log)
         until(lambda: self.keeps(*running, seconds=1.5), site.log)
