@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.addresses import NodeId
 from pyminuteman.controller.floating import peers, report
 from pyminuteman.controller.floating.election import NEIGHBOURS_MAX, Wishes
 from pyminuteman.controller.floating.firewall import FirewallWatch
@@ -155,7 +155,7 @@ class FloatingAddresses:
         ways = {}
         for key, service in services.items():
             if (segment := self._keeper.segment_of(key.address)) is not None:
-                ways[key] = Way(segment.lan.device, _servers_behind_firewall(key, service))
+                ways[key] = Way(segment.lan.device, service.backends, is_routed=bool(service.routed_backends))
         return ways
 
     # Fitness
@@ -269,13 +269,6 @@ class FloatingAddresses:
             if holder is not view.me:
                 data = {"address": view.address, "holds": True, "node": str(holder.id)}
                 self._runner.events.emit("floating", f"{holder.name} now holds {view.address}", data)
-
-
-def _servers_behind_firewall(key: ServiceKey, service: FloatingService) -> frozenset[Endpoint]:
-    """Routed packets are not forwarded, so the firewall need only allow them as it would for a server on this host."""
-    if service.routed_backends:
-        return frozenset({Endpoint("::1" if ":" in key.address else "127.0.0.1", key.port)})
-    return service.backends
 
 
 def _why_not_forwarding(segment: Segment, devices: Iterable[str]) -> str:

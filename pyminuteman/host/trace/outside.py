@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from ipaddress import ip_address
 from typing import Final, NamedTuple
@@ -19,10 +19,11 @@ _CLIENT: Final = {4: Endpoint("198.51.100.254", 49152), 6: Endpoint("2001:db8:ff
 
 
 class Way(NamedTuple):
-    """The device by which clients reach a service, and some of the service's backends."""
+    """The device by which clients reach a service, and some of the backends whose replies pass this host."""
 
     device: str
     backends: frozenset[Endpoint]
+    is_routed: bool = False
 
 
 def blocked_services(ways: Mapping[ServiceKey, Way]) -> dict[ServiceKey, str]:
@@ -37,7 +38,7 @@ def blocked_services(ways: Mapping[ServiceKey, Way]) -> dict[ServiceKey, str]:
         version = ip_address(key.address).version
         if version not in stations:
             stations[version] = Station("this host", None, version)
-        causes = [_cause(stations[version], key, way.device, backend) for backend in sorted(way.backends)]
+        causes = [_cause(stations[version], key, packets) for packets in _journeys(stations[version], key, way)]
         if cause := next(filter(None, causes), ""):
             blocked[key] = cause
     return blocked
@@ -50,17 +51,24 @@ def devices_to_backends(ways: Iterable[Way]) -> list[str]:
     return sorted({route.device for route in routes} - {LOOPBACK})
 
 
-def _cause(host: Station, key: ServiceKey, device: str, backend: Endpoint) -> str:
+def _journeys(host: Station, key: ServiceKey, way: Way) -> Iterator[list[Packet]]:
+    """For each backend, the packets of a connection at each hook."""
     assert key.protocol is not None  # a floating address has no firewall mark
-    client, server = End(_CLIENT[host.version], device), End(backend, host.device_to(backend.address))
     protocol, vip = key.protocol.name.lower(), Endpoint(key.address, key.port)
-    ways: Iterable[list[Packet]] = legs(protocol, client, server, vip)
-    packets = [replace(packet, is_of_any_client=True) for way in ways for packet in way]
-    for drop in host.certain_drops(packets):
+    client = End(_CLIENT[host.version], way.device)
+    if way.is_routed:  # no reply passes this host
+        yield legs(protocol, client, End(vip, LOOPBACK), vip).to_ipvs
+    for backend in sorted(way.backends):
+        to_ipvs, to_server, back = legs(protocol, client, End(backend, host.device_to(backend.address)), vip)
+        yield [*to_ipvs, *to_server, *back]
+
+
+def _cause(host: Station, key: ServiceKey, packets: Iterable[Packet]) -> str:
+    for drop in host.certain_drops([replace(packet, is_of_any_client=True) for packet in packets]):
         if advice.owner(drop) != "minuteman":  # our own rules are checked where they are written
             traffic = "the replies to connections" if drop.packet.is_reply else "connections"
             return (
-                f"the firewall drops {traffic} to {protocol}://{vip}: {advice.culprit(drop)}. "
-                f"Type: {advice.remedy(drop, key.address)}"
+                f"the firewall drops {traffic} to {drop.packet.protocol}://{Endpoint(key.address, key.port)}: "
+                f"{advice.culprit(drop)}. Type: {advice.remedy(drop, key.address)}"
             )
     return ""
