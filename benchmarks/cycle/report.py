@@ -1,91 +1,178 @@
-"""The figures of the last run as markdown: printed, or written to ``results/cycle.md`` with ``--save``."""
+"""The figures of a run as markdown: on stdout, in results/cycle.md, and in the project's README.
+
+``python -m benchmarks.cycle.report --save`` writes them again from ``results/cycle.json``.
+"""
 
 from __future__ import annotations
 
+import math
 import sys
+from collections.abc import Mapping
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1]))
+sys.path.insert(0, str(HERE.parents[1]))  # an uninstalled tree will do
 
-from benchmarks.cycle.program import CHECKED_MAX  # noqa: E402
-from benchmarks.machine import measured_on  # noqa: E402
+from benchmarks.cycle.plan import BASELINE, COMPARED, FULL, LARGEST, SMALL, USUAL  # noqa: E402
+from benchmarks.front_page import README, other_work, publish  # noqa: E402
+from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "cycle.json"
-TIMES = {
-    ("json", "parse"): "for scale: `json.loads` of the table",
-    ("table", "unchanged"): "`IPVSTable`: new objects and `converge`, nothing changed",
-    ("table", "replaced"): "`IPVSTable`: new objects and `converge`, one backend replaced",
-    ("cached table", "replaced"): "`IPVSTable`: the same with `lru_cache`",
-    ("set_vips", "whole"): "node: new objects and `set_vips`, one backend replaced",
-    ("set_vips", "unchanged"): "node: `set_vips` alone, nothing changed",
-    ("set_vips", "replaced"): "node: `set_vips` alone, one backend replaced",
-    ("many files", "weight"): "node: one weight changes in one of many files",
-    ("one file", "weight"): "node: one weight changes in one large file",
-    ("one file", "parse"): "for scale: `tomllib.loads` of that file",
-    ("one file", "read"): "for scale: parsing that file into VIPs, by a source without a node",
+MARKS = ("<!-- cycle figures -->", "<!-- /cycle figures -->")
+NAMES = {"node": "node", "table": "`IPVSTable`", "haproxy": "HAProxy", "keepalived": "keepalived"}
+
+# The title of each row, by lane and figure.
+ELAPSED = {
+    ("node", "load_whole_ms"): "node: start of the process, with its imports and the first load",
+    ("node", "restart_whole_ms"): "node: restart of the process, with its imports",
+    ("haproxy", "load_whole_ms"): "HAProxy: start of the process",
+    ("keepalived", "load_whole_ms"): "keepalived: start of the process",
+    ("node", "load_ms"): "node: first load",
+    ("node", "restart_ms"): "node: restart",
+    ("node", "change_ms"): "node: one change",
+    ("table", "load_ms"): "`IPVSTable`: first load",
+    ("table", "restart_ms"): "`IPVSTable`: restart",
+    ("table", "change_ms"): "`IPVSTable`: one change",
+    ("cached-table", "change_ms"): "`IPVSTable`: one change, with `lru_cache`",
 }
-"""The title of each row, by program and step."""
-MEMORY = {
-    ("json", None): "for scale: the imports, the document and `json.loads`",
-    ("table", None): "`IPVSTable`",
-    ("cached table", None): "`IPVSTable` with `lru_cache`",
-    ("set_vips", None): "node with `set_vips`",
-    ("many files", None): "node with many files",
-    ("one file", None): "node with one large file",
+PROCESSOR = {
+    ("node", "load_processor_ms"): "node: first load",
+    ("node", "restart_processor_ms"): "node: restart",
+    ("node", "change_processor_ms"): "node: one change",
+    ("table", "load_processor_ms"): "`IPVSTable`: first load",
+    ("table", "restart_processor_ms"): "`IPVSTable`: restart",
+    ("table", "change_processor_ms"): "`IPVSTable`: one change",
+    ("cached-table", "change_processor_ms"): "`IPVSTable`: one change, with `lru_cache`",
 }
+RESIDENT = {(lane, "resident_mb"): name for lane, name in NAMES.items()}
+PER_BACKEND = {(lane, "backend_kb"): name for lane, name in NAMES.items()}
+DAEMON = {
+    ("push", "change_processor"): "processor time of one change in a push",
+    ("many-files", "change_processor"): "processor time of one change in one of many files",
+    ("one-file", "change_processor"): "processor time of one change in one large file",
+    ("requests", "load_wait"): "longest wait of an API request during the first push",
+    ("requests", "change_wait"): "longest wait of an API request during a push with one change",
+}
+IN_README = (
+    (f"ms to start a process with {SMALL:,} backends", "load_whole_ms", SMALL),
+    (f"ms to start it with {USUAL:,}", "load_whole_ms", USUAL),
+    (f"ms to start it with {LARGEST:,}, without checks", "load_whole_ms", LARGEST),
+    (f"ms to load {USUAL:,} backends, after the imports", "load_ms", USUAL),
+    (f"ms to restart with {USUAL:,}, after the imports", "restart_ms", USUAL),
+    (f"ms to replace one of {USUAL:,}, with all objects built anew", "change_ms", USUAL),
+    (f"kB of memory for each of {USUAL:,}", "backend_kb", USUAL),
+)
+
+Data = Mapping[str, Any]
 
 
-def cell(trials: list[dict[str, Any]], step: str | None) -> str:
-    """The least time of a step, or else the memory. The other checkout's figure is in brackets."""
-    if not trials:
-        return "-"
-    ours, *others = (number(min(trial["ms"][step]) if step else trial["peak_mb"]) for trial in trials)
-    return f"{ours} ({others[0]})" if others else ours
+def value(data: Data, lane: str, figure: str, size: int) -> float | None:
+    """The median over all rounds; None if it was not measured."""
+    if figure == "backend_kb":
+        return backend_kb(data, lane, size)
+    values = []
+    for run in data["runs"]:
+        if (run["lane"], run["size"]) == (lane, size):
+            values += run["figures"].get(figure, [])
+    return median(values) if values else None
 
 
-def figures(trials: list[dict[str, Any]], unit: str, titles: dict[Any, str]) -> str:
-    sizes = sorted({trial["backends"] for trial in trials})
+def backend_kb(data: Data, lane: str, size: int) -> float | None:
+    small, large = value(data, lane, "resident_mb", BASELINE), value(data, lane, "resident_mb", size)
+    if small is None or large is None or size == BASELINE:
+        return None
+    return 1e3 * (large - small) / (size - BASELINE)
+
+
+def cell(data: Data, lane: str, figure: str, size: int) -> str:
+    found = value(data, lane, figure, size)
+    if found == math.inf:
+        return f"over {data['start_limit_seconds'] * 1000:,}"
+    return number(found)
+
+
+def sizes(data: Data, lanes: set[str]) -> dict[int, str]:
+    """The sizes at which these lanes ran, each with its title."""
+    checked = {run["size"]: run["is_checked"] for run in data["runs"] if run["lane"] in lanes}
+    return {size: f"{size:,}" if checked[size] else f"{size:,} without checks" for size in sorted(checked)}
+
+
+def by_size(data: Data, unit: str, titles: Mapping[tuple[str, str], str]) -> str:
+    columns = sizes(data, {lane for lane, _ in titles})
     rows = []
-    for (program, step), title in titles.items():
-        if found := [trial for trial in trials if trial["program"] == program]:
-            rows.append([title, *(cell([trial for trial in found if trial["backends"] == size], step) for size in sizes)])
-    return table([f"{unit}, with so many backends", *(f"{size:,}" for size in sizes)], rows)
+    for (lane, figure), title in titles.items():
+        cells = [cell(data, lane, figure, size) for size in columns]
+        if set(cells) - {"-"}:
+            rows.append([title, *cells])
+    return table([f"{unit}, with so many backends", *columns.values()], rows) if rows else "Not measured."
 
 
-def markdown(data: dict[str, Any]) -> str:
-    trials = [trial for checkout in data["checkouts"] for trial in checkout]
-    fake = [trial for trial in trials if trial["kernel"] == "fake"]
-    real = [trial for trial in trials if trial["kernel"] == "real"]
-    ours, *others = (checkout[0]["version"] for checkout in data["checkouts"])
-    beside = f", and those in brackets are for {others[0]} in the same run" if others else ""
-    cycles = {trial["backends"]: len(trial["ms"]["parse"]) for trial in trials if trial["program"] == "json"}
-    counts = ", ".join(f"{count} with {size:,} backends" for size, count in cycles.items())
+def of_the_daemon(data: Data) -> str:
+    rows = []
+    for (lane, figure), title in DAEMON.items():
+        for size, backends in sizes(data, {lane}).items():
+            cells = [cell(data, lane, name, size) for name in (f"{figure}_ms", f"{figure}_units", "unit_ms")]
+            rows.append([title, backends, *cells])
+    return table(["the daemon", "backends", "ms", "units", "ms in a unit"], rows) if rows else "Not measured."
+
+
+def errors(data: Data) -> list[str]:
+    failed = [run for run in data["runs"] if "error" in run]
+    return [f"`{run['lane']}` with {run['size']:,} backends failed. {' '.join(run['error'].split())}" for run in failed]
+
+
+def markdown(data: Data) -> str:
+    versions = "".join(f", {NAMES[lane]} {version}" for lane, version in data["versions"].items())
     parts = [
-        f"{measured_on(data['machine'])}. Before the run, {data['load']:g} processors were busy.",
-        f"The figures are for pyminuteman {ours}{beside}. Each time is the minimum of its cycles: {counts}.",
+        "\n".join(f"- {error}" for error in errors(data)),
+        "## Elapsed time",
+        "Our times include IPVS in a guest kernel, which is slower than a host's. Those of keepalived include no IPVS.",
+        by_size(data, "elapsed ms", ELAPSED),
         "## Processor time",
-        "These programs ran on the host with a `FakeKernel`. A node's time includes the work that follows the change.",
-        figures(fake, "processor ms", TIMES),
-        f"With more than {CHECKED_MAX:,} backends, the node's health checks are off.",
+        "This includes the work that follows a step, such as acting on the first results of the checks.",
+        by_size(data, "processor ms", PROCESSOR),
         "## Memory",
-        "This is the peak of the whole process in the same runs, including the document and the `FakeKernel`.",
-        figures(fake, "resident MB", MEMORY),
-        "## Elapsed time on a real kernel",
+        by_size(data, "resident MB", RESIDENT),
+        by_size(data, "kB for each backend", PER_BACKEND),
+        "## Pushes and files",
+        "A unit is the time of `json.loads` for 10,000 backends, measured before and after each step.",
+        of_the_daemon(data),
         (
-            f"These programs ran in a user-mode-linux guest with Linux {real[0]['release']}, where system calls and new "
-            "memory cost much more than on a host. The time ends when the call returns, and the node makes no health checks."
+            f"{measured_with(data['machine'], 'nftables')}{versions}. "
+            f"{data['load_before']:g} processors were busy before the run, "
+            f"which took {data['seconds_in_all'] / 60:.1f} minutes."
         ),
-        figures(real, "elapsed ms", TIMES),
-        f"The node's packet filter was {data['balancer']['packet_filter']}.",
     ]
-    return "\n\n".join(parts) + "\n"
+    return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def save(data: dict[str, Any]) -> None:
-    write_page(RESULTS.with_suffix(".md"), "The cycle from a document to the kernel", "make bench-cycle", markdown(data))
+def short(data: Data) -> str:
+    """What the project's README shows."""
+    rows = []
+    for title, figure, size in IN_README:
+        rows.append([title, *(cell(data, lane, figure, size) for lane in COMPARED)])
+    return (
+        "A node also sets the host up, checks its backends and shares them, so it needs much longer than `IPVSTable`. "
+        f"These are [measured times](benchmarks/cycle/results/cycle.md)\nof release {data['machine']['version']}, "
+        "with IPVS in a guest kernel. A dash means not measured.\n\n"
+        f"{table(['Less is better', '`open_node`', *(NAMES[lane] for lane in COMPARED[1:])], rows)}\n"
+    )
+
+
+def readme_doubts(data: Data) -> list[str]:
+    """Why the README may not show this run."""
+    found = other_work(data["load_before"]) + errors(data)
+    if {(run["lane"], run["size"]) for run in data["runs"]} != {(case.lane, case.size) for case in FULL}:
+        found.append("It is not a full run.")
+    return found
+
+
+def save(data: Data, results: Path = RESULTS, readme: Path = README) -> None:
+    write_page(results.with_suffix(".md"), "The first load, a restart and one change", "make bench-cycle", markdown(data))
+    publish(readme, MARKS, lambda: short(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

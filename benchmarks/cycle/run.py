@@ -1,95 +1,110 @@
-"""Measure the whole cycle of a program that builds its VIPs anew each time. README.md describes the method.
+"""How long a first load, a restart and one change take, for a node and IPVSTable, beside HAProxy and keepalived.
 
-A run with the default sizes and cycles also writes ``results/cycle.*``.
+README.md describes the method. The benchmark needs root. A full run of this checkout also writes ``results/cycle.*``, and a
+table in the project's README.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
+import os
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1]))
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.balancer import balancer_in_guest  # noqa: E402
-from benchmarks.cycle import report  # noqa: E402
-from benchmarks.cycle.program import PROGRAMS  # noqa: E402
-from benchmarks.guests import failure  # noqa: E402
+from benchmarks.choices import some_of  # noqa: E402
+from benchmarks.cycle import daemon, library, peers, report  # noqa: E402
+from benchmarks.cycle.plan import FULL, LANES, QUICK, Case  # noqa: E402
+from benchmarks.cycle.stage import Stage  # noqa: E402
+from benchmarks.hosts import version_of  # noqa: E402
 from benchmarks.machine import load, machine  # noqa: E402
+from benchmarks.scale.run import why_not  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
-from pyminuteman.testing.kernel_guest import GuestUnavailableError, run_in_guest  # noqa: E402
+from pyminuteman.testing.network_namespace import fresh_network_namespace  # noqa: E402
+from pyminuteman.testing.processes import search_path  # noqa: E402
 
-CYCLES = {1_000: 3, 10_000: 5, 100_000: 2}
-"""By the number of backends. The largest table has the fewest, because one of its cycles can take seconds."""
-IN_GUEST = {"table": 100_000, "set_vips": 10_000}
-"""The programs that also run on the real kernel, each with the largest table that it loads there in reasonable time."""
-PATIENCE_SECONDS = 900
-
-
-def measure(python: Path, program: str, kernel: str, backends: int, cycles: int) -> dict[str, Any]:
-    # With -I, that Python imports the package that is installed in it, whatever PYTHONPATH says.
-    command = [str(python), "-I", str(HERE / "program.py"), program, kernel, str(backends), str(cycles)]
-    if kernel == "real":  # never this host's own, because a node sets its host up
-        done = run_in_guest(command, mem="2G", rw=[], ro=[str(python.parents[2])], cwd=str(HERE), timeout=PATIENCE_SECONDS)
-        if done.returncode:
-            sys.exit(f"{' '.join(command)} failed.\n{failure(done.returncode, done.console, done.stderr)}")
-    else:
-        done = subprocess.run(command, capture_output=True, check=False, timeout=PATIENCE_SECONDS)
-    if done.returncode:
-        sys.exit(f"{' '.join(command)} ended with status {done.returncode}:\n{done.stderr.decode(errors='replace')}")
-    return {"program": program, "kernel": kernel, "backends": backends, **json.loads(done.stdout)}
+PEERS = {"haproxy": peers.measure_haproxy, "keepalived": peers.measure_keepalived}
+MEASURE = {
+    **dict.fromkeys(("node", "table", "cached-table"), library.measure),
+    **dict.fromkeys(("push", "many-files", "one-file"), daemon.measure_changes),
+    "requests": daemon.measure_requests,
+    **PEERS,
+}
 
 
-def measure_all(pythons: list[Path], cycles: dict[int, int]) -> list[list[dict[str, Any]]]:
-    """The trials of each Python. They take turns, so that a change in the machine's speed meets both."""
-    found: list[list[dict[str, Any]]] = [[] for _ in pythons]
-    for backends, count in cycles.items():
-        cases = [(program, "fake") for program in PROGRAMS]
-        cases += [(program, "real") for program, largest in IN_GUEST.items() if backends <= largest]
-        for program, kernel in cases:
-            for python, trials in zip(pythons, found, strict=True):
-                began = time.perf_counter()
-                trials.append(measure(python, program, kernel, backends, count))
-                title = f"{trials[-1]['version']}, {backends:,} backends, {program}, {kernel} kernel"
-                print(f"{title}: {time.perf_counter() - began:.0f} s", file=sys.stderr)
-    return found
+def arguments(words: list[str] | None = None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--quick", action="store_true", help="a check of every lane, with up to 2,000 backends")
+    parser.add_argument("--lanes", type=some_of(LANES), default=list(LANES), help=f"default {','.join(LANES)}")
+    parser.add_argument("--sizes", type=int, nargs="+", metavar="N", help="only the cases with so many backends")
+    parser.add_argument("--checkout", type=Path, default=ROOT, help="measure this one instead, after its `make install`")
+    parser.add_argument("--no-save", action="store_true", help="only print, even after a full run")
+    options = parser.parse_args(words)
+    options.checkout = options.checkout.resolve()
+    if not (options.checkout / ".venv/bin/python").exists():
+        parser.error(f"{options.checkout} has no .venv; run `make install` there")
+    options.cases = [case for case in (QUICK if options.quick else FULL) if case.lane in options.lanes]
+    known = sorted({case.size for case in options.cases})
+    if options.sizes:
+        if not set(options.sizes) <= set(known):
+            parser.error(f"--sizes: choose from {', '.join(map(str, known))}")
+        options.cases = [case for case in options.cases if case.size in options.sizes]
+    options.save = not options.no_save and options.cases == FULL and options.checkout == ROOT
+    return options
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--beside", type=Path, metavar="CHECKOUT", help="also measure this checkout, after its `make install`")
-    parser.add_argument("--sizes", nargs="+", type=int, choices=CYCLES, default=list(CYCLES), help="numbers of backends")
-    parser.add_argument("--cycles", type=int, choices=range(1, 101), metavar="N", help="how often each step is repeated")
-    parser.add_argument("--save", action=argparse.BooleanOptionalAction, help="write the results; default: after a full run")
-    options = parser.parse_args()
-    pythons = [Path(sys.executable)]
-    if options.beside:
-        pythons.append(options.beside.resolve() / ".venv/bin/python")
-        if not pythons[-1].exists():
-            parser.error(f"{pythons[-1]} does not exist; run `make install` in that checkout")
-    cycles = {size: options.cycles or CYCLES[size] for size in options.sizes}
-    save = cycles == CYCLES if options.save is None else options.save
-    stop_cleanly()
+def measured(case: Case, checkout: Path) -> dict[str, Any]:
+    """One case. What broke it off is a result too."""
     try:
-        data = {
-            "machine": machine(),
-            "balancer": balancer_in_guest(),
-            "load": load(),
-            "checkouts": measure_all(pythons, cycles),
-        }
-    except GuestUnavailableError as error:
-        sys.exit(str(error))
-    if save:
+        with ExitStack() as stack:
+            stage = Stage(case, checkout, stack)
+            MEASURE[case.lane](stage)
+    except Exception as error:  # noqa: BLE001 - the other cases are worth having
+        return asdict(case) | {"figures": {}, "error": f"{type(error).__name__}: {error}"}
+    return asdict(case) | {"figures": stage.figures}
+
+
+def version_in(checkout: Path) -> str:
+    command = [checkout / ".venv/bin/python", "-c", "import pyminuteman; print(pyminuteman.__version__)"]
+    return subprocess.run(command, cwd=checkout, capture_output=True, text=True, check=True).stdout.strip()
+
+
+def main() -> int:
+    options = arguments()
+    os.environ["PATH"] = search_path()
+    chosen_peers = [lane for lane in options.lanes if lane in PEERS]
+    if reason := why_not(chosen_peers):
+        sys.exit(reason)
+    os.chdir(ROOT)  # for the program in the guest
+    fresh_network_namespace()  # so that nothing of the machine's own is touched
+    stop_cleanly()
+    began = time.perf_counter()
+    data: dict[str, Any] = {
+        "machine": machine() | {"version": version_in(options.checkout)},
+        "load_before": load(),
+        "versions": {lane: version_of(lane) for lane in chosen_peers},
+        "start_limit_seconds": peers.START_SECONDS,
+        "runs": [],
+    }
+    for count, case in enumerate(options.cases, 1):
+        spent = time.perf_counter() - began
+        print(f"{spent:3.0f} s  {count}/{len(options.cases)} {case.lane}, {case.size:,} backends", file=sys.stderr)
+        data["runs"].append(measured(case, options.checkout))
+    data["seconds_in_all"] = round(time.perf_counter() - began, 1)
+    print(report.markdown(data))
+    if options.save:
         keep(report.RESULTS, data)
         report.save(data)
-    print(report.markdown(data))
+    return int(any("error" in run for run in data["runs"]))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from benchmarks.headline import relay
-from benchmarks.headline.kernels import TAP, booted
+from benchmarks.headline.kernels import TAP, Kernels, booted
 from benchmarks.hosts import VIP_PORT, vip_document
 from benchmarks.scale.backends import BALANCER
 from benchmarks.scale.plan import POLICY, VIPS, Backend, Case
@@ -24,6 +24,17 @@ _NO_SECOND_CHANCE = "second_chance = false"
 _NO_SYSCTLS = "host.sysctls = false"
 
 
+def boot_guest(hosts: ClusterNamespaces, stack: ExitStack) -> Kernels:
+    """Boot the guest that holds the balancer's IPVS table, and prepare the balancer's host for a node."""
+    addresses = [str(hosts.address(host)) for host in range(hosts.size)]
+    kernels = stack.enter_context(booted(hosts, "benchmarks.scale.guest", addresses))
+    # The relay sends nothing twice, and a large table is a burst of packets.
+    run_lines([f"link set {TAP} txqueuelen 10000"], namespace=hosts.hub)
+    # The daemon would make a dummy device, which not every machine has.
+    run_lines([f"link add {DEVICE} type bridge"], namespace=hosts.namespace(BALANCER))
+    return kernels
+
+
 class Daemon:
     def __init__(self, case: Case, hosts: ClusterNamespaces, directory: Path, stack: ExitStack) -> None:
         # Confirming and publishing each backend's first state is part of the start, and not of the idle cost.
@@ -31,18 +42,13 @@ class Daemon:
         self._directory = directory
         self._backends = {backend for backends in case.table().values() for backend in backends}
         self._victims = set(case.victims())
-        addresses = [str(hosts.address(host)) for host in range(hosts.size)]
-        self._kernels = stack.enter_context(booted(hosts, "benchmarks.scale.guest", addresses))
-        # The relay sends nothing twice, and a large table is a burst of packets.
-        run_lines([f"link set {TAP} txqueuelen 10000"], namespace=hosts.hub)
-        # The daemon would make a dummy device, which not every machine has.
-        run_lines([f"link add {DEVICE} type bridge"], namespace=hosts.namespace(BALANCER))
+        self._kernels = boot_guest(hosts, stack)
         with hosts.inside(BALANCER):
             self._reader = NetlinkBackend(opener=relay.open_in_guest)
         stack.callback(self._reader.close)
 
         (directory / "vips.toml").write_text(vips(case))
-        (directory / "config.toml").write_text(configuration(directory, addresses[BALANCER]))
+        (directory / "config.toml").write_text(configuration(directory, str(hosts.address(BALANCER))))
         command = [sys.executable, "-m", relay.__name__, "pyminuteman", "run", "--config", str(directory / "config.toml")]
         with (directory / "log").open("w") as log:
             self.process = hosts.start(BALANCER, command, stdout=log, stderr=log)

@@ -12,7 +12,7 @@ from typing import Any
 
 from benchmarks.scale.backends import serving
 from benchmarks.scale.daemon import Daemon
-from benchmarks.scale.peers import Peer, start_haproxy, start_keepalived
+from benchmarks.scale.peers import HAPROXY_OUT, KEEPALIVED_OUT, Peer, start_haproxy, start_keepalived
 from benchmarks.scale.plan import POLICY, Backend, Case
 from benchmarks.scale.usage import resident_mb, usage
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
@@ -50,9 +50,9 @@ def measure(case: Case) -> dict[str, Any]:
 
 def start(case: Case, hosts: ClusterNamespaces, directory: Path, stack: ExitStack) -> Balancer:
     if case.lane == "haproxy":
-        return start_haproxy(case, hosts, directory)
+        return Peer(start_haproxy(case.table(), hosts, directory), directory / "log", HAPROXY_OUT, case)
     if case.lane == "keepalived":
-        return start_keepalived(case, hosts, directory)
+        return Peer(start_keepalived(case.table(), hosts, directory), directory / "log", KEEPALIVED_OUT, case)
     return Daemon(case, hosts, directory, stack)
 
 

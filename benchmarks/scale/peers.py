@@ -9,7 +9,7 @@ from pathlib import Path
 
 from benchmarks.hosts import VIP_PORT
 from benchmarks.scale.backends import BALANCER
-from benchmarks.scale.plan import POLICY, Backend, Case
+from benchmarks.scale.plan import POLICY, Backend, Case, Table
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 
 HAPROXY_OUT = re.compile(r"Server \S+/([\d.]+)_(\d+) is DOWN")
@@ -43,26 +43,33 @@ class Peer:
         return None
 
 
-def start_haproxy(case: Case, hosts: ClusterNamespaces, directory: Path) -> Peer:
-    (directory / "haproxy.cfg").write_text(haproxy(case))
+def start_haproxy(table: Table, hosts: ClusterNamespaces, directory: Path, *, checked: bool = True) -> subprocess.Popen[bytes]:
+    (directory / "haproxy.cfg").write_text(haproxy(table, checked=checked))
     with (directory / "log").open("w") as log:
-        process = hosts.start(BALANCER, ["haproxy", "-db", "-f", str(directory / "haproxy.cfg")], stdout=log, stderr=log)
-    return Peer(process, directory / "log", HAPROXY_OUT, case)
+        return hosts.start(BALANCER, ["haproxy", "-db", "-f", str(directory / "haproxy.cfg")], stdout=log, stderr=log)
 
 
-def start_keepalived(case: Case, hosts: ClusterNamespaces, directory: Path) -> Peer:
-    (directory / "keepalived.conf").write_text(keepalived(case))
+def start_keepalived(
+    table: Table, hosts: ClusterNamespaces, directory: Path, *, checked: bool = True
+) -> subprocess.Popen[bytes]:
+    (directory / "keepalived.conf").write_text(keepalived(table, checked=checked))
     command = ["keepalived", "--dont-fork", "--dont-respawn", "--check", "--log-console", "--no-syslog"]
     command += [f"--use-file={directory}/keepalived.conf", f"--pid={directory}/pid", f"--checkers_pid={directory}/checkers.pid"]
     source = Path(__file__).with_name("ipvs_stand_in.c")
     library = directory / "ipvs_stand_in.so"
     subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, source], check=True)
+    (directory / "added").touch()
+    environment = os.environ | {"LD_PRELOAD": str(library), "IPVS_STAND_IN_TALLY": str(directory / "added")}
     with (directory / "log").open("w") as log:
-        process = hosts.start(BALANCER, command, stdout=log, stderr=log, env=os.environ | {"LD_PRELOAD": str(library)})
-    return Peer(process, directory / "log", KEEPALIVED_OUT, case)
+        return hosts.start(BALANCER, command, stdout=log, stderr=log, env=environment)
 
 
-def haproxy(case: Case) -> str:
+def added_by_keepalived(directory: Path) -> int:
+    """How many destinations it has given to the stand-in for IPVS."""
+    return (directory / "added").stat().st_size
+
+
+def haproxy(table: Table, *, checked: bool) -> str:
     lines = [
         "global",
         "  nbthread 1",
@@ -74,31 +81,33 @@ def haproxy(case: Case) -> str:
         f"  timeout check {_ms(POLICY.timeout_seconds)}",
         "  timeout client 1h",
         "  timeout server 1h",
-        f"  default-server check inter {_ms(POLICY.interval_seconds)} fastinter {_ms(POLICY.undecided_interval_seconds)}",
-        f"  default-server rise {POLICY.rise} fall {POLICY.fall}",
     ]
-    for vip, backends in case.table().items():
+    if checked:
+        lines += [
+            f"  default-server check inter {_ms(POLICY.interval_seconds)} fastinter {_ms(POLICY.undecided_interval_seconds)}",
+            f"  default-server rise {POLICY.rise} fall {POLICY.fall}",
+        ]
+    for vip, backends in table.items():
         lines += [f"listen {vip}", f"  bind {vip}:{VIP_PORT} transparent"]  # the host does not have the address
         lines += [f"  server {address}_{port} {address}:{port}" for address, port in backends]
     return "\n".join(lines) + "\n"
 
 
-def keepalived(case: Case) -> str:
+def keepalived(table: Table, *, checked: bool) -> str:
+    check = [
+        "    inhibit_on_failure",
+        "    TCP_CHECK {",
+        f"      connect_timeout {POLICY.timeout_seconds:g}",
+        f"      retry {POLICY.fall - 1}",
+        f"      delay_before_retry {POLICY.undecided_interval_seconds:g}",
+        "    }",
+    ]
     lines = []
-    for vip, backends in case.table().items():
+    for vip, backends in table.items():
         lines += [f"virtual_server {vip} {VIP_PORT} {{", "  protocol TCP", "  lb_kind NAT", "  lb_algo wlc"]
         lines += [f"  delay_loop {POLICY.interval_seconds:g}"]
         for address, port in backends:
-            lines += [
-                f"  real_server {address} {port} {{",
-                "    inhibit_on_failure",
-                "    TCP_CHECK {",
-                f"      connect_timeout {POLICY.timeout_seconds:g}",
-                f"      retry {POLICY.fall - 1}",
-                f"      delay_before_retry {POLICY.undecided_interval_seconds:g}",
-                "    }",
-                "  }",
-            ]
+            lines += [f"  real_server {address} {port} {{", *(check if checked else []), "  }"]
         lines += ["}"]
     return "\n".join(lines) + "\n"
 

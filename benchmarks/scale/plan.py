@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 from typing import NamedTuple
@@ -15,7 +16,7 @@ SIZES = (10, 1_000, 10_000)
 BACKENDS_PER_VIP = 10
 
 VIPS = IPv4Network("11.0.0.0/16")
-BACKENDS = IPv4Network("10.70.0.0/16")
+BACKENDS = IPv4Network("10.70.0.0/15")
 OPEN_PORT, CLOSED_PORT = 8000, 8001
 VICTIM_PORTS = (8002, 8003, 8004, 8005)
 """Four, so that their VIP keeps one backend even if half have failed. Without any, the daemon would use them all again."""
@@ -26,24 +27,33 @@ class Backend(NamedTuple):
     port: int
 
 
+Table = dict[str, list[Backend]]
+"""The backends of each VIP."""
+
+
+def table_of(ports: Iterable[int]) -> Table:
+    """One backend for each port, in VIPs of ten."""
+    table: Table = {}
+    for at, port in enumerate(ports):
+        vip = str(VIPS[1 + at // BACKENDS_PER_VIP])
+        table.setdefault(vip, []).append(Backend(str(BACKENDS[1 + at]), port))
+    return table
+
+
 @dataclass(frozen=True, slots=True)
 class Case:
     lane: str
     size: int
     state: str
 
-    def table(self) -> dict[str, list[Backend]]:
-        """The backends of each VIP. The victims, which die during the run, are in the first."""
+    def table(self) -> Table:
+        """The victims, which die during the run, are in the first VIP."""
         ports = [OPEN_PORT] * self.size
         if self.state == "failing":
             ports[1::2] = [CLOSED_PORT] * (self.size // 2)
         for at, port in enumerate(VICTIM_PORTS):
             ports[2 * at] = port
-        table: dict[str, list[Backend]] = {}
-        for at, port in enumerate(ports):
-            vip = str(VIPS[1 + at // BACKENDS_PER_VIP])
-            table.setdefault(vip, []).append(Backend(str(BACKENDS[1 + at]), port))
-        return table
+        return table_of(ports)
 
     def failing(self) -> set[Backend]:
         return {backend for backends in self.table().values() for backend in backends if backend.port == CLOSED_PORT}

@@ -21,11 +21,15 @@ class Usage(NamedTuple):
 
 def usage(pid: int) -> Usage:
     """Of a process and its children. The connection attempts are those of its network namespace."""
+    attempts, refused = connection_attempts(pid)
+    return Usage(time.perf_counter(), sum(map(_processor_seconds, _family(pid))), attempts - refused, refused)
+
+
+def connection_attempts(pid: int) -> tuple[int, int]:
+    """All those of a process's network namespace, and the refused ones among them."""
     lines = Path(f"/proc/{pid}/net/snmp").read_text().splitlines()
     names, values = (line.split() for line in lines if line.startswith("Tcp:"))
-    attempts = int(values[names.index("ActiveOpens")])
-    refused = int(values[names.index("AttemptFails")])
-    return Usage(time.perf_counter(), sum(map(_processor_seconds, _family(pid))), attempts - refused, refused)
+    return int(values[names.index("ActiveOpens")]), int(values[names.index("AttemptFails")])
 
 
 def resident_mb(pid: int) -> float:

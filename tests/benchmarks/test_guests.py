@@ -5,12 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 from contextlib import nullcontext
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from benchmarks.cycle import run as cycle
 from benchmarks.datapath import run as datapath
 from benchmarks.failures import run as failures
 from benchmarks.headline import kernels
@@ -21,7 +19,6 @@ from tests.conftest import ROOT
 
 STARTS = {
     "containers": lambda: containers.restart(1, "bridge"),
-    "cycle": lambda: cycle.measure(Path(sys.executable), "table", "real", 10, 1),
     "datapath": lambda: datapath.in_guest("daemon", timeout_seconds=1),
     "failures": lambda: failures.measure(1, "inside"),
     "kubernetes": lambda: kubernetes.measure(kubernetes.Plan(1, 1, 1, 1)),

@@ -1,0 +1,90 @@
+"""The lanes of the library: the first load, some changes and a restart of a program in ``program.py``."""
+
+from __future__ import annotations
+
+import json
+import select
+import subprocess
+import time
+from typing import NamedTuple
+
+from benchmarks.cycle.plan import CHANGES
+from benchmarks.cycle.program import PATIENCE_SECONDS
+from benchmarks.cycle.stage import Process, Stage, verify, worked_seconds
+from benchmarks.scale.backends import BALANCER
+from benchmarks.scale.daemon import boot_guest
+from benchmarks.scale.usage import connection_attempts, resident_mb
+
+
+class Clocks(NamedTuple):
+    """In seconds. All processes share the first clock."""
+
+    elapsed: float
+    processor: float
+
+
+def measure(stage: Stage) -> None:
+    kernels = boot_guest(stage.hosts, stage.stack)
+    (stage.directory / "settings.json").write_text(json.dumps(stage.settings()))
+    _write_document(stage)
+    process = _start(stage, "load", attempts=0)
+    stage.note("resident_mb", resident_mb(process.pid))
+    for at in range(CHANGES):
+        stage.replace_backend(at)
+        _change(stage, process)
+    verify(kernels.table(BALANCER), stage.table)
+
+    attempts, _ = connection_attempts(process.pid)
+    process.communicate(timeout=PATIENCE_SECONDS)  # the end of its input ends it
+    _start(stage, "restart", attempts)
+    verify(kernels.table(BALANCER), stage.table)
+
+
+def _start(stage: Stage, step: str, attempts: int) -> Process:
+    """Start the program, and wait until it has loaded the table and is idle."""
+    process = stage.start_python(
+        "program", stage.case.lane, str(stage.directory), stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
+    )
+    began = time.perf_counter()
+    imported = _next_clocks(stage, process)
+    applied = _next_clocks(stage, process)
+    if stage.case.lane == "node":
+        # A table gets no such figure, because the relay imports much that a table does not need.
+        stage.note(f"{step}_whole_ms", (applied.elapsed - began) * 1e3)
+        stage.wait_for_checks(process, since=attempts)
+    _note_step(stage, process, step, imported, applied)
+    return process
+
+
+def _change(stage: Stage, process: Process) -> None:
+    _write_document(stage)
+    worked = worked_seconds(process)
+    began = Clocks(time.perf_counter(), worked)
+    process.stdin.write(b"\n")
+    _note_step(stage, process, "change", began, _next_clocks(stage, process))
+
+
+def _note_step(stage: Stage, process: Process, step: str, began: Clocks, applied: Clocks) -> None:
+    worked = applied.processor
+    if stage.case.lane == "node":  # it goes on working after the call has returned
+        stage.wait_until_idle(process)
+        worked = worked_seconds(process)
+    stage.note(f"{step}_ms", (applied.elapsed - began.elapsed) * 1e3)
+    stage.note(f"{step}_processor_ms", (worked - began.processor) * 1e3)
+
+
+def _next_clocks(stage: Stage, process: Process) -> Clocks:
+    if not select.select([process.stdout], [], [], PATIENCE_SECONDS)[0]:
+        raise TimeoutError(f"it has not answered after {PATIENCE_SECONDS} s")
+    line = process.stdout.readline()
+    if not line:
+        process.wait()
+        stage.require_running(process)
+    return Clocks(*map(float, line.split()))
+
+
+def _write_document(stage: Stage) -> None:
+    document = []
+    for vip, backends in stage.table.items():
+        document.append({"vip": vip, "backends": [{**backend._asdict(), "weight": 1} for backend in backends]})
+    (stage.directory / "table.json").write_text(json.dumps(document))
