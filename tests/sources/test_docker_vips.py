@@ -637,6 +637,24 @@ def test_unknown_health_changes_nothing() -> None:
         assert [one.health for one in known] == [health]
 
 
+@pytest.mark.parametrize(
+    ("check", "age", "health"),
+    [
+        ({}, 89, Verdict.UNKNOWN),
+        ({}, 91, Verdict.BAD),
+        ({"StartPeriod": 600e9, "Interval": 5e9, "Retries": 2}, 609, Verdict.UNKNOWN),
+        ({"StartPeriod": 600e9, "Interval": 5e9, "Retries": 2}, 611, Verdict.BAD),
+    ],
+)
+def test_a_container_that_is_too_old_to_be_starting_is_a_last_resort(check: dict, age: int, health: Verdict) -> None:
+    inspected = answer(state={"Health": {"Status": "starting"}})
+    inspected["Config"]["Healthcheck"] = check
+    known, found = Containers(), read_container(inspected)
+    for _ in range(2):
+        known.take("id-web", found, found.started_at + age)
+    assert [(one.health, one.has_never_passed) for one in known] == [(health, False)]
+
+
 def test_more_containers_than_are_kept_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(containers, "CONTAINERS_MAX", 2)
     known = Containers()

@@ -80,24 +80,43 @@ def test_if_all_containers_are_unhealthy_the_half_that_was_healthy_last_is_used(
     count, unhealthy = sum(map(len, failures)), []
     table = Table(*containers(count))
     table.used()
-    for together in failures:
+    for now, together in enumerate(failures):
         unhealthy += together
         table.claim(*containers(count, *unhealthy))
-        table.used()
+        table.used(now=now)
     assert table.used() == used
+
+
+def test_containers_that_broke_long_before_the_last_one_stay_out():
+    table = Table(*containers(3))
+    for now, unhealthy in ((0, []), (0, [2]), (70, [2, 3]), (140, [2, 3, 4])):
+        table.claim(*containers(3, *unhealthy))
+        table.used(now=now)
+    assert table.used() == {4}
+
+
+def test_containers_that_were_never_seen_to_work_stay_out_however_many_they_are():
+    table = Table(*containers(3, 2, 3))
+    table.used()
+    table.claim(*containers(3, 2, 3, 4))
+    assert table.used() == {4}
+
+
+def test_a_container_that_fails_only_our_check_is_better_than_an_unhealthy_one():
+    assert Table(*containers(2, 2)).used(unhealthy=[2, 3]) == {3}
 
 
 def test_the_order_of_failures_yields_to_better_evidence():
     table = Table(*containers(2))
-    for unhealthy in ([], [2], [2, 3]):
+    for now, unhealthy in enumerate(([], [2], [2, 3])):
         table.claim(*containers(2, *unhealthy))
-        table.used()
+        table.used(now=now)
     assert table.used(ejected=[3]) == table.used(drained=[3]) == {2}
     assert table.used(drained=[2, 3]) == set()
     table.claim(*containers(2, 3))
     assert table.used() == {2}
     table.claim(*containers(2, 2, 3))
-    assert table.used() == {2}
+    assert table.used(now=3) == {2}
 
 
 def test_a_node_that_starts_does_not_take_the_order_of_its_news_for_that_of_the_failures():

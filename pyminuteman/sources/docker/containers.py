@@ -2,7 +2,8 @@
 
 1. A malformed response raises SourceError; it is never an empty list.
 2. The first stop event takes effect at once and overrides older responses: the container gets no new connections.
-3. An undecided health check changes nothing: a healthy container stays healthy, and a new one waits.
+3. An undecided health check changes nothing: a healthy container stays healthy, and a new one waits. One that is first
+   seen undecided, and is too old for that, counts as unhealthy, so that it can stay in use if nothing better is left.
 4. A container that cannot be inspected keeps its last state, or is UNREAD if it has none.
 5. A stopped container is kept as *leaving* for a while, so that every node can distinguish a stop from a loss.
 6. A container that outlives its stop signal by more than its stop timeout takes connections again.
@@ -100,6 +101,7 @@ class Container:
         stop_signal: The signal that ``docker stop`` sends.
         stop_seconds: How long ``docker stop`` then waits; infinite if it never kills.
         has_never_passed: It was seen to turn unhealthy without having been healthy since its start.
+        undecided_seconds: How long after its start its health check has a result, unless the check hangs.
     """
 
     id: str
@@ -114,6 +116,7 @@ class Container:
     stop_signal: int = int(signal.SIGTERM)
     stop_seconds: float = _STOP_SECONDS
     has_never_passed: bool = False
+    undecided_seconds: float = inf
 
     @property
     def takes_connections(self) -> bool:
@@ -227,7 +230,16 @@ def read_container(answer: object) -> Container | None:
         _seconds(started),
         signal_number(config.get("StopSignal")) or int(signal.SIGTERM),
         _stop_seconds(config.get("StopTimeout")),
+        undecided_seconds=_undecided_seconds(table(config.get("Healthcheck"))),
     )
+
+
+def _undecided_seconds(check: Mapping[str, Any]) -> float:
+    """Durations are in nanoseconds, and 0 means the default (HealthConfig in the Engine API)."""
+    start_period = number(check.get("StartPeriod")) or 0
+    interval = number(check.get("Interval")) or 30e9
+    retries = number(check.get("Retries")) or 3
+    return (start_period + retries * interval) / 1e9
 
 
 def _stop_seconds(value: object) -> float:
@@ -393,8 +405,8 @@ class Containers:
         self._leaving.clear()
         return kept
 
-    def take(self, container_id: str, container: Container | None) -> Container | None:
-        """Record an inspection; ``container`` is None if it is gone or claims nothing.
+    def take(self, container_id: str, container: Container | None, wall: float = -inf) -> Container | None:
+        """Record an inspection at a Unix time; ``container`` is None if it is gone or claims nothing.
 
         Returns the container if it is now leaving; pass that to :meth:`forget` after a while.
         """
@@ -415,6 +427,9 @@ class Containers:
                 health = container.health.or_last(before.health)
                 has_never_passed = health is Verdict.BAD and (before.health is Verdict.UNKNOWN or before.has_never_passed)
                 container = replace(container, health=health, has_never_passed=has_never_passed)
+            elif container.health is Verdict.UNKNOWN and wall - container.started_at > container.undecided_seconds:
+                # An engine that restarts with live-restore calls its containers "starting" again, as Docker 28 does.
+                container = replace(container, health=Verdict.BAD)
             self._known[container_id] = container
         return leaving
 

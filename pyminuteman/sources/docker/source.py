@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field, replace
@@ -452,7 +453,8 @@ class _Session:
             else:
                 self._unreadable.pop(container_id, None)
                 self._tries.pop(container_id, None)
-                leaving = self._memory.containers.take(container_id, container)
+                wall = time.time()  # noqa: TID251 - the engine gives the start by this clock
+                leaving = self._memory.containers.take(container_id, container, wall)
                 self._time_signals(nursery)
                 if leaving is not None:
                     nursery.start_soon(self._forget_later, leaving)
