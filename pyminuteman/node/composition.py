@@ -30,6 +30,7 @@ from pyminuteman.vips.policy import ANYBODY, Networks, Policy, Rule
 
 PROGRAM: Final = "program"
 """The name of the source that holds the VIPs of :meth:`pyminuteman.node.Node.set_vips`."""
+_STORE_FILE: Final = "store.db"
 
 
 def membership_of(config: Configuration) -> AbstractAsyncContextManager[Membership]:
@@ -66,7 +67,7 @@ def store_of(
         gossip: AbstractAsyncContextManager[GossipStore] = open_store(
             membership,
             limits=store.limits,
-            path=config.node.state_directory / "store.db",
+            path=config.node.state_directory / _STORE_FILE,
             alone_seconds=0.0 if is_single else ALONE_SECONDS,
         )
         return gossip
@@ -86,6 +87,11 @@ def store_of(
     return open_etcd_store(
         etcd.endpoints, membership.me.id, prefix=etcd.prefix, limits=store.limits, options=options, credentials=credentials
     )
+
+
+def lacks_saved_store(config: Configuration) -> bool:
+    """Whether the store will begin empty. One in etcd keeps nothing on this host."""
+    return config.store.engine == "gossip" and not (config.node.state_directory / _STORE_FILE).exists()
 
 
 def member_addresses(membership: Membership) -> tuple[str, ...]:

@@ -37,6 +37,10 @@ async def test_it_waits_only_if_it_remembers_a_member_or_may_have_lost_its_state
         table.set_service(Service.tcp("192.0.2.1", 80), [Destination("10.0.0.5", 80)])
     async with first_host("lost", "other"):
         pass
+    for path in (tmp_path / "other").glob("store.db*"):
+        path.unlink()
+    async with first_host("lost its store", "other"):
+        pass
     async with (
         first_host("restarted", "state") as node,
         open_node(name="b", bind="127.0.0.1:0", contacts=[own], kernel=FakeKernel()),
@@ -44,4 +48,4 @@ async def test_it_waits_only_if_it_remembers_a_member_or_may_have_lost_its_state
         await until_async(lambda: parts_of(node).runner.membership.members(), "they have met")
     async with first_host("remembers", "state"):
         pass
-    assert waits == ["lost", "b", "remembers"]
+    assert waits == ["lost", "lost its store", "b", "remembers"]
