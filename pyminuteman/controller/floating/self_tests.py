@@ -3,22 +3,29 @@
 A holder must not give its addresses up on a guess, and a standby has no clients to learn from. So a TCP service that is in
 doubt, here or on another node, is tried with a real connection. While no service is in doubt, nothing is sent.
 
-This host cannot connect to its own routed VIP, because the server takes the connection's source for its own address. Such a
-service works if this host reaches the host of one of its backends.
+This host cannot connect to its own routed VIP, because the server takes the connection's source for its own address. So it
+connects to the backends. A routed server may refuse or ignore that and still serve the VIP, so such a service is broken only if
+no backend's host shows any sign of life.
 """
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from enum import IntEnum, auto
+from functools import partial
 from typing import Final, NoReturn
 
 import trio
 
-from pyminuteman._util.verdict import Verdict
-from pyminuteman.addresses import Endpoint
+from pyminuteman._system.local_addresses import address_towards
+from pyminuteman.addresses import Endpoint, address_family
+from pyminuteman.controller.backends.gateway_check import GatewayCheck
 from pyminuteman.controller.floating.peers import SERVICES_MAX
 from pyminuteman.controller.floating.services import FloatingService
+from pyminuteman.health.checks import CheckFailed
+from pyminuteman.host.interfaces import gateways
 from pyminuteman.ipvs import Protocol, ServiceKey
 
 _CONNECT_SECONDS: Final = 1.5
@@ -26,12 +33,22 @@ _CONNECT_SECONDS: Final = 1.5
 _PAUSE_SECONDS: Final = 0.5
 
 
+class _Answer(IntEnum):
+    """What an attempt has found, from worst to best."""
+
+    NONE = auto()
+    NOT_TRIED = auto()
+    """This process lacks a resource, which says nothing about the service."""
+    HOST_IS_THERE = auto()
+    ACCEPTED = auto()
+
+
 class SelfTests:
     """The self-tests of one node. For use in one trio loop."""
 
     def __init__(self) -> None:
         self._doubted: Mapping[ServiceKey, Sequence[Endpoint]] = {}
-        self._results: dict[ServiceKey, bool] = {}
+        self._answers: dict[ServiceKey, _Answer] = {}
         self._pause_seconds = _PAUSE_SECONDS
         self._wanted = trio.Event()
 
@@ -42,12 +59,16 @@ class SelfTests:
         """
         tried = [key for key in doubted if key.protocol is Protocol.TCP][:SERVICES_MAX]
         self._doubted = {key: doubted[key].routed_backends for key in tried}
-        self._results = {key: works for key, works in self._results.items() if key in self._doubted}
+        self._answers = {key: answer for key, answer in self._answers.items() if key in self._doubted}
         self._pause_seconds = max(_PAUSE_SECONDS, crowd / 10)  # backends that are in trouble get few more connections
         if self._doubted:
             self._wanted.set()
-        untried = {key: service.has_working_backend for key, service in doubted.items() if key not in self._doubted}
-        return untried | self._results
+        works = {key: service.has_working_backend for key, service in doubted.items() if key not in self._doubted}
+        for key, answer in self._answers.items():
+            if answer is _Answer.HOST_IS_THERE and not doubted[key].has_working_backend:
+                continue  # its servers are at fault, so this node is neither worse nor better than another
+            works[key] = answer is not _Answer.NONE
+        return works
 
     async def run(self) -> NoReturn:
         while True:
@@ -59,32 +80,51 @@ class SelfTests:
             await trio.sleep(self._pause_seconds)
 
     async def _try(self, key: ServiceKey, routed_backends: Sequence[Endpoint]) -> None:
-        verdicts: set[Verdict] = set()
-
-        async def connect(place: Endpoint) -> None:
-            # A routed server that listens on the VIP alone refuses connections to its own address.
-            verdicts.add(await _connect(key.family, place, refusal_passes=bool(routed_backends)))
-            if Verdict.GOOD in verdicts:
-                nursery.cancel_scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            for place in routed_backends or [Endpoint(key.address, key.port)]:
-                nursery.start_soon(connect, place)
-        if Verdict.GOOD in verdicts:
-            self._results[key] = True
-        elif Verdict.UNKNOWN not in verdicts:
-            self._results[key] = False
+        if routed_backends:
+            answer = await _best_of(routed_backends)
+        else:
+            answer = await _connect(Endpoint(key.address, key.port), if_refused=_Answer.NONE)
+        if answer is not _Answer.NOT_TRIED:
+            self._answers[key] = answer
 
 
-async def _connect(family: int, place: Endpoint, *, refusal_passes: bool) -> Verdict:
+async def _best_of(backends: Sequence[Endpoint]) -> _Answer:
+    answers = [_Answer.NONE]
+
+    async def note(ask: Callable[[], Awaitable[_Answer]]) -> None:
+        answers.append(await ask())
+        if answers[-1] is _Answer.ACCEPTED:
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for backend in backends:
+            if address_towards(backend.address) == backend.address:  # that this host is there shows nothing
+                nursery.start_soon(note, partial(_connect, backend, if_refused=_Answer.NONE))
+            else:
+                nursery.start_soon(note, partial(_connect, backend, if_refused=_Answer.HOST_IS_THERE))
+                nursery.start_soon(note, partial(_ask_neighbour, backend.address))
+    return max(answers)
+
+
+async def _connect(place: Endpoint, *, if_refused: _Answer) -> _Answer:
     try:
-        client = trio.socket.socket(family, socket.SOCK_STREAM)
-    except OSError:  # this process lacks a resource, which says nothing about the service
-        return Verdict.UNKNOWN
-    with client, trio.move_on_after(_CONNECT_SECONDS):
+        client = trio.socket.socket(address_family(place.address), socket.SOCK_STREAM)
+    except OSError:
+        return _Answer.NOT_TRIED
+    with client, suppress(OSError), trio.move_on_after(_CONNECT_SECONDS):
         try:
             await client.connect((place.address, place.port))
-        except OSError as error:
-            return Verdict.of(refusal_passes and isinstance(error, ConnectionRefusedError))
-        return Verdict.GOOD
-    return Verdict.BAD
+        except ConnectionRefusedError:
+            return if_refused
+        return _Answer.ACCEPTED
+    return _Answer.NONE
+
+
+async def _ask_neighbour(address: str) -> _Answer:
+    """Direct routing needs no more than a server's hardware address, whatever its firewall does with this host's packets."""
+    with suppress(OSError, CheckFailed), trio.move_on_after(_CONNECT_SECONDS):
+        device, router = gateways.next_hop(address)
+        if device is not None and router is None:
+            await GatewayCheck(address, device).run()
+            return _Answer.HOST_IS_THERE
+    return _Answer.NONE
