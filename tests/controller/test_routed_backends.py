@@ -69,6 +69,22 @@ def test_one_that_has_answered_is_out_whatever_its_siblings_do() -> None:
     assert host.out() == {2: "unhealthy"}
 
 
+def test_one_that_passes_on_another_node_stays_in() -> None:
+    host = Host(web(2, **ROUTED))
+    host.knows(checks={key(1): failing(SILENT), key(2): PASSING}, passes_somewhere=lambda _: True)
+    assert host.out() == {}
+
+
+def test_servers_that_start_together_do_not_displace_each_other() -> None:
+    host = Host(web(3, **ROUTED))
+    host.answers = {key(number): REFUSED for number in (1, 2, 3)}
+    host.run(60)
+    host.answers.clear()
+    for _ in range(200):
+        host.run(0.05)
+        assert host.out() == {}
+
+
 def test_a_vip_with_a_check_of_its_own_keeps_it() -> None:
     host = Host(web(2, **ROUTED))
     host.answers[key(1)] = REFUSED

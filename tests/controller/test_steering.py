@@ -136,6 +136,14 @@ def test_a_new_backend_waits_for_the_default_check_only_if_it_has_no_second_chan
     assert host.weights() == {1: 1, 2: 1}
 
 
+def test_a_routed_vip_that_fails_closed_stays_open_while_all_its_servers_are_replaced() -> None:
+    vip = web(1, forward=ForwardingMethod.ROUTE, when_all_fail="refuse")
+    host = Watcher(vip, default="syn")
+    host.checked({1: PASSES})
+    host.claim(vip.with_backends([backend(2)]))
+    assert host.weights() == {2: 1}
+
+
 def test_the_first_backend_of_a_new_routed_vip_to_pass_does_not_get_all_clients() -> None:
     host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="syn")
     host.checked({1: PASSES})

@@ -79,7 +79,7 @@ class Grader:
         yield from self._follow_checks(previous, now)
         self._replicas = roles.possible_replicas(known.of_vips, self._table)
         yield from self._watch(previous, now)
-        self._unlike_siblings = yield from unlike_their_siblings(self._draft, self._failing)
+        self._unlike_siblings = yield from unlike_their_siblings(self._draft, self._failing, now)
         grades = yield from self._grade_all(previous, now)
         cuts = self._cuts.decide(known, hosts, grades, previous.cuts, now)
         self._probes.keep_hosts(hosts.probed.keys() | self._witnesses.probed)

@@ -51,6 +51,7 @@ class Knowledge:
     checks: Mapping[BackendKey, Health] = field(default_factory=dict)  # the results of this node's default checks
     only_connects: Callable[[BackendKey], bool] = lambda _backend: False  # whether such a check does no more than a probe
     has_verdict: Callable[[BackendKey], bool] = lambda _backend: False  # whether this node has published one, in any run
+    passes_somewhere: Callable[[BackendKey], bool] = lambda _backend: False  # whether any node has published a pass
     path_of: Callable[[Backend], str] = lambda _backend: ""  # that of the HTTP check which this node's sources give a backend
     reports: Mapping[BackendTarget, str | None] = field(default_factory=dict)  # each with the check that could refute it
     of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)  # for these, ``checks`` and ``reports`` do not count

@@ -8,6 +8,7 @@ often set up differently.
 from __future__ import annotations
 
 from collections.abc import Container
+from math import inf
 
 from pyminuteman._util.pieces import Pieces
 from pyminuteman._util.verdict import Verdict
@@ -15,10 +16,10 @@ from pyminuteman.controller.backends.shared_results import Pair
 from pyminuteman.controller.backends.view import DecisionView
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.choice import Trouble
-from pyminuteman.vips.model import Backend, BackendKey
+from pyminuteman.vips.model import BackendKey
 
 
-def unlike_their_siblings(view: DecisionView, failing: Container[BackendKey]) -> Pieces[set[Pair]]:
+def unlike_their_siblings(view: DecisionView, failing: Container[BackendKey], now: float) -> Pieces[set[Pair]]:
     """Search all routed VIPs. ``view`` has the previous grades, and the checks of the backends in ``failing`` count anyway."""
     found: set[Pair] = set()
     for key in tuple(view.table.routed):
@@ -32,8 +33,12 @@ def unlike_their_siblings(view: DecisionView, failing: Container[BackendKey]) ->
                 groups.setdefault((backend.family, backend.backup), []).append(backend.key)
         for (family, is_backup), mute in groups.items():
             siblings = [backend for backend in view.usable(vip, family) if backend.backup == is_backup]
-            answer = _answer(view, siblings)
-            found.update((key, backend) for backend in mute if _stays_out(answer, view.decision.trouble((key, backend))))
+            results = [_result_of(view, backend.key) for backend in siblings]
+            answering_since = min((since for verdict, since in results if verdict is Verdict.GOOD), default=None)
+            if answering_since is not None:
+                found.update((key, backend) for backend in mute if _still_fails(view, backend, answering_since, now))
+            elif any(verdict is Verdict.UNKNOWN for verdict, _ in results):  # as after a restart, which must bring none in
+                found.update((key, backend) for backend in mute if _was_out(view, (key, backend)))
     return found
 
 
@@ -49,28 +54,25 @@ def _has_only_failed(view: DecisionView, pair: Pair) -> bool:
     return probes is not None and probes.fails
 
 
-def _answer(view: DecisionView, siblings: list[Backend]) -> Verdict:
-    """Whether any of them passes its default check or, if this node does not make that, its probes."""
-    checks = view.decision.known.checks
-    verdicts = {checks[backend.key].verdict for backend in siblings if backend.key in checks}
-    for backend in siblings:
-        if backend.key not in checks:
-            verdicts.add(_of_probes(view, backend.key))
-    if Verdict.GOOD in verdicts:
-        return Verdict.GOOD
-    return Verdict.UNKNOWN if Verdict.UNKNOWN in verdicts else Verdict.BAD
-
-
-def _of_probes(view: DecisionView, key: BackendKey) -> Verdict:
+def _result_of(view: DecisionView, key: BackendKey) -> tuple[Verdict, float]:
+    """The verdict of a backend's default check or, if this node does not make that, of its probes; and since when it holds."""
+    if (health := view.decision.known.checks.get(key)) is not None:
+        return health.verdict, health.since
     probes = view.probes.backends.get(key)
     if probes is None:
-        return Verdict.BAD  # this host does not probe it, so there is nothing to wait for
-    if probes.result is None:
-        return Verdict.UNKNOWN
-    return Verdict.of(not probes.fails)
+        return Verdict.BAD, -inf  # this host does not probe it, so there is nothing to wait for
+    return Verdict.of(None if probes.result is None else not probes.fails), probes.since
 
 
-def _stays_out(answer: Verdict, before: Trouble) -> bool:
-    if answer is Verdict.UNKNOWN:
-        return before >= Trouble.NEVER_ANSWERED  # as after a restart, which must not bring it in
-    return answer is Verdict.GOOD
+def _still_fails(view: DecisionView, key: BackendKey, answering_since: float, now: float) -> bool:
+    known = view.decision.known
+    if known.passes_somewhere(key):
+        return False  # it only ignores this host. Directors must choose alike, or a failover breaks connections.
+    if key in known.checks or view.probes.backends[key].checked_at >= answering_since:
+        return True
+    view.probes.ask(key, now)  # it may have started together with its sibling, and its next probe may be seconds away
+    return False
+
+
+def _was_out(view: DecisionView, pair: Pair) -> bool:
+    return view.decision.trouble(pair) >= Trouble.NEVER_ANSWERED
