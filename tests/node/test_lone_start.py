@@ -45,7 +45,7 @@ async def test_it_waits_only_if_it_remembers_a_member_or_may_have_lost_its_state
         first_host("restarted", "state") as node,
         open_node(name="b", bind="127.0.0.1:0", contacts=[own], kernel=FakeKernel()),
     ):
-        await until_async(lambda: parts_of(node).runner.membership.members(), "they have met")
+        await until_async(parts_of(node).runner.membership.members, "they have met")
     async with first_host("remembers", "state"):
         pass
     assert waits == ["lost", "lost its store", "b", "remembers"]

@@ -1,0 +1,51 @@
+"""What a node concludes about a routed service from its connections to the backends."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+import trio
+
+from pyminuteman.addresses import Endpoint
+from pyminuteman.controller.floating import self_tests
+from pyminuteman.controller.floating.services import FloatingService
+from pyminuteman.ipvs import ServiceKey
+
+pytestmark = pytest.mark.trio
+
+WEB = ServiceKey.tcp("192.0.2.10", 80)
+
+
+@pytest.mark.parametrize(
+    ("address", "listens", "has_working_backend", "expected"),
+    [
+        ("127.0.0.2", True, False, {WEB: True}),
+        ("127.0.0.2", False, True, {WEB: True}),  # it may listen on the VIP alone
+        ("127.0.0.2", False, False, {}),  # it has stopped for every node
+        ("127.0.0.1", True, False, {WEB: True}),
+        ("127.0.0.1", False, False, {WEB: False}),  # this host's own refusal shows no way to any server
+    ],
+)
+async def test_a_refusal_shows_only_that_another_host_is_there(monkeypatch, address, listens, has_working_backend, expected):
+    monkeypatch.setattr(self_tests.gateways, "next_hop", lambda _address: (None, None))
+    tests = self_tests.SelfTests()
+    with socket.socket() as server:
+        server.bind((address, 0))
+        if listens:
+            server.listen()
+        doubted = {WEB: FloatingService(has_working_backend, frozenset(), (Endpoint(*server.getsockname()),))}
+        assert tests.judge(doubted, 2) == {}
+        tried = trio.Event()
+        real_try = tests._try
+
+        async def note_try(*arguments):
+            await real_try(*arguments)
+            tried.set()
+
+        monkeypatch.setattr(tests, "_try", note_try)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(tests.run)
+            await tried.wait()
+            nursery.cancel_scope.cancel()
+    assert tests.judge(doubted, 2) == expected
