@@ -94,7 +94,7 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
             VIP(
                 VIPKey.tcp(VIPName("/web", "minuteman"), 443),
                 (Backend("10.0.0.7", 443),),
-                VIPSettings(forward=ForwardingMethod.ROUTE),
+                VIPSettings("mh"),
             ),
         )
     )
