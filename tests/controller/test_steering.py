@@ -162,6 +162,15 @@ def test_a_restart_uses_the_unhealthy_container_that_was_healthy_last(is_second_
     assert host.weights() == {1: 1, 2: 0}
 
 
+def test_a_vip_that_goes_during_the_start_is_skipped() -> None:
+    gone = VIP(VIPKey.tcp("11.0.0.2", 80), (replace(backend(1), is_halted=True, backup=True),))
+    host = Watcher(web(1), gone)
+    pieces = host.steering.begin({}, host.now)
+    next(pieces)
+    host.table.replace([Claim(web(1))])
+    assert at_once(pieces) == {}
+
+
 def test_nothing_is_probed_from_another_namespace_than_that_of_the_clients() -> None:
     host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="", kernel={1: 1, 2: 0}, is_beside_clients=False)
     host.run(10)
