@@ -99,9 +99,11 @@ async def test_a_failure_of_the_clusters_network_takes_nothing_out(forward: str)
         await trio.sleep(15)
         assert not three.events.counts["backend_out"]
         cluster.silent.add(72)
-        await trio.sleep(15)
-        # Silence at a routed server's second address does not show that its host is dead, so it only loses its weight.
-        await all_have([one, three], REMOVED if forward == MASQUERADE else DRAINED)
+        if forward == MASQUERADE:
+            await all_have([one, three], REMOVED, seconds=20)
+        else:  # silence at a routed server's second address does not show that its host is dead, so it only loses its weight
+            await trio.sleep(15)
+            await all_have([one, three], DRAINED)
 
 
 @on_virtual_clock
