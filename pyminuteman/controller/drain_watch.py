@@ -22,8 +22,21 @@ _READING_SHARE: Final = 0.2
 """A long list of connections is slow to read, and gets at most this share of the time."""
 
 
+async def place_reports(store: Store, reports: Mapping[str, bytes], *, has_room: bool) -> dict[str, bytes]:
+    """The reports to publish as entries. Without room for them, they are written to this node's register instead."""
+    key, overflow = drain_reports.overflow_key(store.me), None
+    if reports and not has_room:
+        overflow = drain_reports.pack_overflow(reports)
+    try:
+        if store.read(key) != overflow:
+            await store.update(key, Remove() if overflow is None else Assign(overflow))
+    except StoreError:
+        return dict(reports)  # the publisher reports what it cannot write, and tries again
+    return dict(reports) if has_room else {}
+
+
 class DrainWatch:
-    """The drain reports of one node. ``changed`` is called when :attr:`reports` are to be published again."""
+    """Keeps the controller's drain reports up to date. ``changed`` is called when they are to be published again."""
 
     def __init__(
         self,
@@ -32,7 +45,6 @@ class DrainWatch:
         clock: Callable[[], float],
         changed: Callable[[], object],
     ) -> None:
-        self.reports: dict[str, bytes] = {}
         self._controller = controller
         self._reconcilers = reconcilers
         self._clock = clock
@@ -42,19 +54,6 @@ class DrainWatch:
     def wake(self) -> None:
         """Note that the drains have changed, or what they cover."""
         self._wake.set()
-
-    async def entries(self, store: Store, *, has_room: bool) -> dict[str, bytes]:
-        """The reports to publish as entries. Without room for them, they are written to this node's register instead."""
-        reports, key = self.reports, drain_reports.overflow_key(store.me)
-        overflow = None
-        if reports and not has_room:
-            overflow = drain_reports.pack_overflow(reports)
-        try:
-            if store.read(key) != overflow:
-                await store.update(key, Remove() if overflow is None else Assign(overflow))
-        except StoreError:
-            return reports  # the publisher reports what it cannot write, and tries again
-        return reports if has_room else {}
 
     async def run(self, ready: trio.Event) -> NoReturn:
         """Report on drains when they change, and while connections remain here."""
@@ -84,8 +83,8 @@ class DrainWatch:
             drain_reports.report_key(target): drain_reports.report(drain, connected=target in left)
             for target, drain in drains.items()
         }
-        if reports != self.reports:
-            self.reports = reports
+        if reports != self._controller.drain_reports:
+            self._controller.drain_reports = reports
             self._changed()
         if not left:
             return inf

@@ -40,7 +40,7 @@ def connect_floating(keeper: LanKeeper, status: StatusReader, setup: HostSetup) 
     """Connect the addresses to a control loop that does not run yet, and to its status."""
     runner = status.runner
     floating = FloatingAddresses(keeper, runner, setup)
-    runner.parts.floating_entries = floating.entries
+    runner.controller.floating_entries = floating.entries
     status.floating = floating.status
     status.reporters.insert(0, floating.problems)
     return floating

@@ -29,7 +29,10 @@ HEALTH = {"often": SourceHealthConfig(interval_seconds=1), "seldom": SourceHealt
 
 
 def listed(sources: Sources) -> list[ListedVIPs]:
-    return [ListedVIPs(one.name, sources.health_of(one.name), one.state.vips if one.state else ()) for one in sources.runners]
+    return [
+        ListedVIPs(source.name, sources.health.get(source.name, sources.policy), source.state.vips if source.state else ())
+        for source in sources.runners
+    ]
 
 
 def targets(sources: Sources) -> CheckTargets:

@@ -84,7 +84,7 @@ class Node:
     def say(self, *sources: SourceSnapshot) -> None:
         """As the node does: write down what follows from the sources."""
         own_claims = at_once(self.controller.own_claims(sources))
-        self.controller.set_local(own_claims.local.entries, own_claims.published.entries)
+        self.controller._reader.set_local(own_claims.local.entries, own_claims.published.entries)
         gone = dict.fromkeys(
             key for key in self.replica.own() if key.startswith("vip/") and key not in own_claims.published.entries
         )

@@ -50,7 +50,7 @@ async def test_a_mistyped_vip_stays_on_all_hosts_and_across_a_restart(tmp_path, 
 
 
 async def test_each_mistake_is_logged_once(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("pyminuteman.controller.claims.sources._REPORT_AFTER_SECONDS", 0)
+    monkeypatch.setattr("pyminuteman.controller.claims.sources.REPORT_AFTER_SECONDS", 0)
     caplog.set_level(logging.INFO, "pyminuteman")
     wrong = VIP.format("198.18.0.1") + "shape = 1\n"
     save(tmp_path, wrong)

@@ -20,7 +20,10 @@ from pyminuteman.controller.backends.steering import Steering
 from pyminuteman.controller.backends.view import DecisionView
 from pyminuteman.controller.claims.absences import Absences
 from pyminuteman.controller.claims.entries import ClaimTable
+from pyminuteman.controller.claims.yielding import Yielding
+from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.kernel import held_back
+from pyminuteman.controller.kernel.intentions import NO_INTENTIONS
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.mesos import marathon_state
@@ -31,6 +34,8 @@ from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.claims import Claim
 
 SEEDS = 120
+RARELY_JUDGED = {"dead host removed at the wrong time": 1 / 10, "unlisted destination kept": 1 / 4}
+"""The least share of seeds that must test a property, where that is below a third."""
 
 
 def test_live_backends_are_kept_and_dead_ones_removed() -> None:
@@ -42,7 +47,8 @@ def test_live_backends_are_kept_and_dead_ones_removed() -> None:
     told = "\n".join("\n".join((f"== seed {one.seed}", *one.story[-30:], *one.findings[:5])) for one in failed[:3])
     assert not failed, f"{told}\n{len(failed)} of {SEEDS} seeds failed: {[one.seed for one in failed]}"
     for judged in outcomes[0].judged:
-        assert sum(bool(one.judged[judged]) for one in outcomes) > SEEDS / (10 if "removed" in judged else 3)
+        share = RARELY_JUDGED.get(judged, 1 / 3)
+        assert sum(bool(outcome.judged[judged]) for outcome in outcomes) > share * SEEDS, judged
 
 
 def _forget_health(task: Any, checks: int) -> bool:
@@ -62,21 +68,23 @@ def _by_gossip_alone(gossip: rule.Gossip, probe: object, *, has_lasted: bool, ri
 SPEECH = sys.modules["pyminuteman.controller.claims.own"]
 FAULTS: dict[str, tuple[object, str, object, int]] = {
     # Where it was, what was wrong there, and the first seed that finds it: tried first, for it saves a minute.
-    "a Marathon without results has no healthy tasks": (marathon_state, "_healthy", _forget_health, 31),
+    "a Marathon without results has no healthy tasks": (marathon_state, "_healthy", _forget_health, 269),
     "a VIP that cannot be understood is wanted by nobody": (SPEECH, "_retained", _only_of_unread_sources, 0),
     "a source that cannot be read wants nothing": (SPEECH, "_retained", lambda *_: [], 0),
-    "a daemon that begins forgets who was out": (Steering, "_inherit", lambda *_: True, 9),
-    "the daemon's death is the host's": (rule, "grade_host", _by_gossip_alone, 49),
-    "a dead host is drained for ever": (probes, "DEAD_SECONDS", 1e9, 7),
-    "a pause cuts connections": (probes, "DEAD_SECONDS", 1.0, 1),
-    "a backend returns with its host": (DecisionView, "doubt", lambda *_: None, 9),
-    "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 6),
-    "another node's report is a verdict": (rule, "_of_report", lambda *_: Trouble.UNHEALTHY, 6),
-    "a VIP dies with its claimant": (Absences, "_begin", lambda *_: None, 147),
+    "a daemon that begins forgets who was out": (Steering, "_inherit", lambda *_: True, 0),
+    "the daemon's death is the host's": (rule, "grade_host", _by_gossip_alone, 9),
+    "a dead host is drained for ever": (probes, "DEAD_SECONDS", 1e9, 11),
+    "a pause cuts connections": (probes, "DEAD_SECONDS", 1.0, 11),
+    "a backend returns with its host": (DecisionView, "doubt", lambda *_: None, 0),
+    "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 0),
+    "another node's report is a verdict": (rule, "_of_report", lambda *_: Trouble.UNHEALTHY, 29),
+    "a VIP dies with its claimant": (Absences, "_begin", lambda *_: None, 155),
     "a loss is never held back": (Shrinkage, "exceeds", lambda *_: False, 6),
     "what was held back goes when half of it returns": (held_back, "QUIET_SECONDS", 0.0, 6),
-    "a daemon that is restarted leaves": (BalancerCore, "announce_restart", BalancerCore.leave, 3),
-    "backends without a daemon are checked by nobody": (CheckTargets, "elsewhere", lambda *_: {}, 35),
+    "a daemon that is restarted leaves": (BalancerCore, "announce_restart", BalancerCore.leave, 0),
+    "backends without a daemon are checked by nobody": (CheckTargets, "elsewhere", lambda *_: {}, 15),
+    "a node that cannot read does not yield": (Yielding, "effective", lambda _self, sources, _own: sources, 8),
+    "an order is held back like a loss": (Controller, "_intentions", lambda _self: NO_INTENTIONS, 42),
 }
 SEEDS_FOR_A_FAULT = 60
 

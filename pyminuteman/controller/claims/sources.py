@@ -32,7 +32,7 @@ from pyminuteman.sources.push import PushSource
 _POLL_SECONDS: Final = 0.5
 """How often a failing source is looked at. Sources do not signal their failures."""
 _REOPEN_SECONDS: Final = 5.0
-_REPORT_AFTER_SECONDS: Final = 5.0
+REPORT_AFTER_SECONDS: Final = 5.0
 """Shorter failures, such as one lost request, are not reported."""
 _RAISED: Final = "it has raised an internal error, and is reopened every few seconds; the log has the cause"
 _EMPTY: Final = SourceState()
@@ -170,12 +170,12 @@ class SourceRunner:
         if self.source.status.failing_since is not None:
             return _POLL_SECONDS
         # A failure that begins now has no effect until it has lasted this long.
-        return max(_POLL_SECONDS, floor(min(_REPORT_AFTER_SECONDS, self._silence_seconds)))
+        return max(_POLL_SECONDS, floor(min(REPORT_AFTER_SECONDS, self._silence_seconds)))
 
     def _update_status(self) -> None:
         status, since = self.source.status, self.source.status.failing_since
         silent = 0.0 if since is None else trio.current_time() - since
-        if silent > _REPORT_AFTER_SECONDS and not self._is_reported:
+        if silent > REPORT_AFTER_SECONDS and not self._is_reported:
             self._is_reported = True
             stands = "it has never been read" if self.last is None else "the VIPs that were last read stay in use"
             self._emit("source_failing", f"{status.reason}; {stands}")
@@ -224,9 +224,6 @@ class Sources:
     options: Mapping[str, PublishOptions] = field(default_factory=dict)
     health: Mapping[str, SourceHealthConfig] = field(default_factory=dict)
     policy: SourceHealthConfig = field(default_factory=lambda: SourceHealthConfig(check=""))
-
-    def health_of(self, source: str) -> SourceHealthConfig:
-        return self.health.get(source, self.policy)
 
     def snapshots(self) -> list[SourceSnapshot]:
         options = self.options

@@ -5,6 +5,7 @@
 2. A dead destination loses its weight within a bound, if others work. That includes one that only this machine cannot reach.
 3. A dead destination that has lost its weight does not get it back while others work.
 4. The destinations of a dead host stay in the table for some seconds, and are then removed.
+5. A destination that the sources no longer list loses its weight, even if a node cannot read them, or the loss is large.
 """
 
 from __future__ import annotations
@@ -38,10 +39,13 @@ REPORT_SECONDS: Final = 1.2
 """The same for a backend that another node cannot reach, and reports: until enough probes have passed."""
 REMOVED_SECONDS: Final = (9.0, 14.0)
 """The earliest and the latest time at which a dead host's destinations are removed."""
+UNLISTED_SECONDS: Final = 7.0
+"""The deadline for a backend that has left its source. A node that cannot read it waits for 5 s before it says so."""
 _LOST: Final = "working destination lost"
 _DEAD: Final = "dead destination kept"
 _BACK: Final = "dead destination put back"
 _REMOVAL: Final = "dead host removed at the wrong time"
+_UNLISTED: Final = "unlisted destination kept"
 
 
 @dataclass(slots=True)
@@ -66,17 +70,24 @@ class Balance:
 
     def __init__(self, world: Simulation, machines: Machines, vips: Mapping[VIPKey, tuple[BackendKey, ...]]) -> None:
         self.findings: list[str] = []
-        self.judged = dict.fromkeys((_LOST, _DEAD, _BACK, _REMOVAL), 0)
+        self.judged = dict.fromkeys((_LOST, _DEAD, _BACK, _REMOVAL, _UNLISTED), 0)
         self._world, self._machines, self._vips = world, machines, vips
         self._rows: dict[str, list[_Row]] = {}
         self._is_on = False
         self._troubled: set[str] = set()
         self._seen: dict[str, object] = {}
+        self._unlisted: set[tuple[VIPKey, BackendKey]] = set()
+        self._listed_at = -inf
 
     def begin(self) -> None:
         """Start reporting violations."""
         self._is_on = True
         self._seen.clear()
+
+    def note_listed(self, vips: Mapping[VIPKey, tuple[BackendKey, ...]]) -> None:
+        """Note which of the backends the sources list from now on."""
+        self._unlisted = {(vip, key) for vip, backends in self._vips.items() for key in backends if key not in vips[vip]}
+        self._listed_at = self._world.now
 
     def look(self) -> None:
         """Check the current state of every kernel."""
@@ -98,6 +109,8 @@ class Balance:
         """Whether anything changed since the last check, or a deadline is running."""
         now = machine.kernel, machine.kernel.operations, self._machines.version
         before, self._seen[machine.address] = self._seen.get(machine.address), now
+        if self._unlisted:
+            return True
         return now != before or machine.address in self._troubled
 
     def _rows_of(self, machine: Machine) -> list[_Row]:
@@ -121,6 +134,9 @@ class Balance:
         in_use = {row.vip for row in rows if row.result is Result.PASSED and machine.weight(row.service, row.destination)}
         for row in rows:
             before, row.weight = row.weight, machine.weight(row.service, row.destination)
+            if (row.vip, row.backend) in self._unlisted:
+                self._judge_unlisted(host, row)
+                continue
             if row.result is Result.PASSED:
                 self._judge_working(host, row)
                 continue
@@ -144,6 +160,13 @@ class Balance:
         elif now - row.lost_at > (REPORT_SECONDS if self._is_blocked(row.backend) else SUSPICION_SECONDS):
             row.lost_at = inf
             self._report(_LOST, f"{host.name} has taken {row.backend} out of {row.vip}, which works")
+
+    def _judge_unlisted(self, host: Host, row: _Row) -> None:
+        row.is_served, row.lost_at = False, inf
+        seconds = self._world.now - self._listed_at
+        self.judged[_UNLISTED] += self._is_on and seconds > UNLISTED_SECONDS
+        if row.weight and seconds > UNLISTED_SECONDS:
+            self._report(_UNLISTED, f"{host.name} gives {row.backend} of {row.vip} a weight {seconds:.2f} s after its removal")
 
     def _is_blocked(self, backend: BackendKey) -> bool:
         return any(blocked == backend for _, blocked in self._machines.blocked)

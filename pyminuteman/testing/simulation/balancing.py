@@ -1,4 +1,4 @@
-"""Seeded load-balancing scenarios: sources fail, paths break, and nodes die, restart or are partitioned.
+"""Seeded load-balancing scenarios: sources fail or drop backends, paths break, and nodes die, restart or are partitioned.
 
 Two to five machines run a daemon and servers; two more run only a server. Each act injects a fault, waits for the cluster
 to react, and repairs it. :class:`~pyminuteman.testing.checkers.balancing.Balance` checks the kernels throughout.
@@ -11,14 +11,15 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from pyminuteman._util.strings import counted
 from pyminuteman.health.results import Result
 from pyminuteman.membership.effects import Effect
-from pyminuteman.testing.checkers.balancing import Balance
+from pyminuteman.testing.checkers.balancing import UNLISTED_SECONDS, Balance
 from pyminuteman.testing.simulation.balancers import BalancerCore, Balancers
 from pyminuteman.testing.simulation.process import Host
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.story import WORLD, Story
-from pyminuteman.testing.simulation.vip_sources import Consul, Documents, Marathon, VIPSource
+from pyminuteman.testing.simulation.vip_sources import Consul, Documents, Files, Marathon, VIPSource
 from pyminuteman.testing.simulation.world import Simulation, SimulationFailed
 from pyminuteman.vips.model import BackendKey, VIPKey
 
@@ -57,16 +58,16 @@ class _World:
             VIPKey.tcp("11.0.0.2", 80): tuple(BackendKey(address, 8081) for address in addresses[:2]),
             VIPKey.tcp("11.0.0.3", 5432): tuple(BackendKey(address, 5432) for address in OUTSIDE),
         }
-        kind: type[VIPSource] = self.rng.choice((Documents, Documents, Marathon, Consul))
+        kind: type[VIPSource] = self.rng.choice((Documents, Documents, Files, Marathon, Consul))
         self.claimants = self.rng.choice((1, 1, self.nodes))
         for number, address in enumerate(addresses):
-            machines.add(address, [kind("vips", vips)] if number < self.claimants else [])  # type: ignore[call-arg]
+            machines.add(address, [kind("vips", dict(vips))] if number < self.claimants else [])  # type: ignore[call-arg]
         if seed % 2:
             # Only the loss limit stops an emptied source. Odd seeds disable it: no other fault may depend on it.
             self.cores.options = replace(self.cores.options, max_loss_percent=100)
             for machine in machines.by_address.values():
                 for source in machine.sources:
-                    if isinstance(source, Documents):
+                    if type(source) is Documents:
                         source.faults.remove("emptied")
         machines.servers = {backend for backends in vips.values() for backend in backends}
         self.vips = vips
@@ -98,7 +99,7 @@ class _World:
     def source_fails(self) -> Callable[[], None]:
         """Break one source, and sometimes restart its node meanwhile."""
         host = self.world.hosts[self.rng.randrange(self.claimants)]
-        source = self.cores.machines.by_address[host.endpoint.address].sources[0]
+        source = self._source_of(host)
         self.log(f"{host.name}'s source {source.err(self.rng, self.world.now)}")
         self._read(host)
         if self.rng.random() < 0.5:  # noqa: PLR2004 - a coin
@@ -114,6 +115,41 @@ class _World:
             self._read(host)
 
         return mend
+
+    def backends_are_removed(self) -> Callable[[], None]:
+        """Take working backends out of the sources: most of them out of files, or one out of a registry."""
+        hosts = self.world.hosts[: self.claimants]
+        *on_hosts, outside = self.vips
+        if isinstance(self._source_of(hosts[0]), Files):
+            self._list({vip: self.vips[vip][:1] for vip in on_hosts} | {outside: ()})
+            return partial(self._list, self.vips)
+        blind = self.rng.choice(hosts)
+        if len(hosts) > 1:
+            self.log(f"{blind.name} cannot read the registry, and has to yield to the others")
+            self._source_of(blind).is_readable = False
+            self._read(blind)
+            self.run(self.rng.uniform(0.0, UNLISTED_SECONDS))
+        self._list(self.vips | {outside: self.vips[outside][:1]})
+        if self.rng.random() < 0.5:  # noqa: PLR2004 - a coin
+            self.run(UNLISTED_SECONDS)
+            self.restart()
+
+        def mend() -> None:
+            self._source_of(blind).mend()
+            self._list(self.vips)
+
+        return mend
+
+    def _list(self, vips: dict[VIPKey, tuple[BackendKey, ...]]) -> None:
+        """Let all sources list these backends."""
+        self.log(f"the sources list {counted(sum(map(len, vips.values())), 'backend')}")
+        self.balance.note_listed(vips)
+        for host in self.world.hosts[: self.claimants]:
+            source = self._source_of(host)
+            source.vips = dict(vips)
+            if isinstance(source, Documents):
+                source.write_all()
+            self._read(host)
 
     def restart(self, host: Host | None = None) -> None:
         """Restart a daemon, as for an upgrade."""
@@ -228,6 +264,9 @@ class _World:
 
         return mend
 
+    def _source_of(self, host: Host) -> VIPSource:
+        return self.cores.machines.by_address[host.endpoint.address].sources[0]
+
     def _read(self, host: Host) -> None:
         self.world.ask(host, lambda core, now: core.read_sources(now) if isinstance(core, BalancerCore) else [])
 
@@ -247,6 +286,8 @@ def run_seed(seed: int) -> Outcome:
     faults = (
         world.source_fails,
         world.source_fails,
+        world.backends_are_removed,
+        world.backends_are_removed,
         world.restarts,
         world.machines_die,
         world.machines_die,

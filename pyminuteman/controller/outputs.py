@@ -1,0 +1,64 @@
+"""What the controller returns to the loop that runs it: what to publish, and what to sync. Pure.
+
+The daemon's loop and the simulation both only carry these out, so the simulation tests the daemon's own logic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from pyminuteman.controller.backends import shared_results
+from pyminuteman.controller.claims import absences, delegation, edits, entries, kept_addresses, yielding
+from pyminuteman.controller.claims.own import ClaimEntries
+from pyminuteman.controller.floating import peers
+from pyminuteman.controller.kernel.intentions import Intentions
+from pyminuteman.controller.operators import drain_reports, removals
+from pyminuteman.vips.desired import DesiredState
+
+PUBLISHED: Final = (
+    *entries.PREFIXES,
+    *shared_results.PREFIXES,
+    *absences.PREFIXES,
+    kept_addresses.PREFIX,
+    delegation.PREFIX,
+    *yielding.PREFIXES,
+    edits.PREFIX,
+    drain_reports.PREFIX,
+    entries.WRITTEN,
+    removals.HELD_BACK,
+    peers.PREFIX,
+)
+"""A publication replaces all of a node's entries whose keys begin with one of these."""
+
+
+class Publication(NamedTuple):
+    """All entries that a node wants in the store. If they do not fit, the earlier groups get the room.
+
+    Attributes:
+        notices: The few entries about the node itself, such as the removal that it holds back.
+        claims: Its own claims, and those that it keeps for dead nodes.
+        drain_reports: Whether it still has connections to what is drained.
+        results: The results of its checks.
+        must_decide: Whether the claims that bypass the store have changed, so that a new decision is due.
+    """
+
+    notices: dict[str, bytes]
+    claims: ClaimEntries
+    drain_reports: Mapping[str, bytes]
+    results: dict[str, bytes]
+    must_decide: bool
+
+
+class Sync(NamedTuple):
+    """What a node's kernels should hold.
+
+    Attributes:
+        state: The services and their backends.
+        intentions: Which removals are meant.
+        must_publish: Whether this decision has changed the entries to publish, or the checks to run.
+    """
+
+    state: DesiredState
+    intentions: Intentions
+    must_publish: bool
