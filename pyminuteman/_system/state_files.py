@@ -114,9 +114,9 @@ def write_state(path: Path, content: bytes, *, hand_over: Callable[[int, Path], 
 def remove_state(path: Path) -> None:
     """Remove a file from both places. Raises OSError."""
     with _lock:
-        for one in (newest(path), path):
-            if os.path.lexists(one):
-                one.unlink()
+        for file in (newest(path), path):
+            if os.path.lexists(file):
+                file.unlink()
 
 
 def save_spares(directory: Path) -> dict[str, OSError]:

@@ -261,7 +261,7 @@ def topology_view(observation: Observation) -> schema.Topology:
         # The links last reported by a down node are stale.
         if member.status in {MemberStatus.ALIVE, MemberStatus.SUSPECT}:
             links |= {_link(member.record.id, other) for other in member.record.neighbours if other != observation.me.id}
-    shown = [[str(one), str(other)] for one, other in sorted(links) if one in known and other in known]
+    shown = [[str(node), str(other)] for node, other in sorted(links) if node in known and other in known]
     return schema.Topology(me=str(observation.me.id), nodes=nodes, links=shown)
 
 

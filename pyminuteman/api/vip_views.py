@@ -266,15 +266,15 @@ def _set_weight(weight: int, mark: Override) -> schema.SetWeight:
 
 
 def _connections(counts: Sequence[Connections]) -> schema.Connections:
-    return schema.Connections(sum(one.active for one in counts), sum(one.inactive for one in counts))
+    return schema.Connections(sum(count.active for count in counts), sum(count.inactive for count in counts))
 
 
 def _outcomes(outcomes: Sequence[Outcome]) -> schema.Outcomes:
     latency = outcomes[0].latency_seconds  # the kernel measures it by the backend's address
     return schema.Outcomes(
-        sum(one.opened for one in outcomes),
-        sum(one.failed for one in outcomes),
-        sum(one.reset for one in outcomes),
+        sum(outcome.opened for outcome in outcomes),
+        sum(outcome.failed for outcome in outcomes),
+        sum(outcome.reset for outcome in outcomes),
         None if latency is None else round(latency * 1000, 3),
     )
 

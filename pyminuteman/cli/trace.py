@@ -90,7 +90,7 @@ def trace_command(
     notes = [*chosen.notes, *lines, *notes]
     if silence:
         notes.append(f"Only the kernel was asked, because {silence}")
-    if any(str(chosen) == str(one) for one in accepted):  # then another's refused claim of the VIP explains nothing
+    if any(str(chosen) == str(vip) for vip in accepted):  # then another's refused claim of the VIP explains nothing
         refusals = [entry for entry in refusals if entry["backend"]]
     results = [_with_reason(result, refusals, has_daemon=not silence) for result in results]
     if not silence and (floating := _ask_floating(path, chosen.place.address)):

@@ -52,8 +52,8 @@ class Commands(NodeOperations):
         # The drain of a node that the target has just replaced may not have passed to it yet.
         replaced = [node for node, successor in self._runner.departures.roster().successors.items() if successor == target]
         targets: list[OverrideTarget] = [*replaced, target]
-        for one in targets:
-            await self._write_override(overrides.undrain(self._store, one, by=by, reason=reason, at=self._now()))
+        for drained in targets:
+            await self._write_override(overrides.undrain(self._store, drained, by=by, reason=reason, at=self._now()))
 
     async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> None:
         await self._write_override(overrides.set_weight(self._store, target, weight, by=by, reason=reason, at=self._now()))

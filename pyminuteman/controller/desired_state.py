@@ -93,7 +93,7 @@ class DesiredStateBuilder:
             if (other.node, other.source) != (claim.node, claim.source)  # the new state of its source replaces that one
         ]
         accepted = self.policy.judge([claim, *rivals], self.hosts).accepted
-        return next((one for one in accepted if one.claimant == claim.claimant), None)
+        return next((other for other in accepted if other.claimant == claim.claimant), None)
 
     def refusals_at(self, place: str) -> tuple[Refusal, ...]:
         return self._judgements.get(place, _NOTHING).refusals

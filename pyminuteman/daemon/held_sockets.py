@@ -22,9 +22,9 @@ def held_sockets(notifier: Notifier, bind: Endpoint | None) -> HeldSockets:
     pid, _, names = (os.environ.pop(f"LISTEN_{key}", "") for key in ("PID", "FDS", "FDNAMES"))
     passed = names.split(":") if pid == str(os.getpid()) else []
     inherited = [socket.socket(fileno=number) for number, name in enumerate(passed, _FIRST_DESCRIPTOR) if name == _NAME]
-    for one in inherited:
-        one.set_inheritable(False)
-    if any(Endpoint(*one.getsockname()[:2]) != bind for one in inherited):
+    for held in inherited:
+        held.set_inheritable(False)
+    if any(Endpoint(*sock.getsockname()[:2]) != bind for sock in inherited):
         notifier.release(_NAME)
         while inherited:
             inherited.pop().close()

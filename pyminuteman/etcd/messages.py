@@ -177,11 +177,11 @@ def transaction_request(compare: Sequence[Compare], success: Sequence[Operation]
     """Build a transaction that runs ``success`` if all comparisons hold, and ``failure`` otherwise."""
     return {
         "compare": [
-            {"target": "MOD", "result": "EQUAL", "key": _encode(one.key), "mod_revision": str(one.mod_revision)}
-            for one in compare
+            {"target": "MOD", "result": "EQUAL", "key": _encode(comparison.key), "mod_revision": str(comparison.mod_revision)}
+            for comparison in compare
         ],
-        "success": [_operation(one) for one in success],
-        "failure": [_operation(one) for one in failure],
+        "success": [_operation(operation) for operation in success],
+        "failure": [_operation(operation) for operation in failure],
     }
 
 

@@ -286,4 +286,4 @@ def _name_of_host() -> str:
     addresses = []
     with suppress(OSError):  # a device has just gone
         addresses = global_addresses()
-    return " ".join([socket.gethostname(), *(one.address for one in addresses[:1])])
+    return " ".join([socket.gethostname(), *(assigned.address for assigned in addresses[:1])])

@@ -115,7 +115,7 @@ class ClientRoutes:
                 wanted.append(route)
         before = self._sources_of([routes[route.address] for route in wanted if route.address in routes])
         replaced = before - self._sources_of(wanted) - needs.addresses
-        if marks := [mark for one in replaced if (mark := self._route(one, link, one, has_udp=False))]:
+        if marks := [mark for route in replaced if (mark := self._route(route, link, route, has_udp=False))]:
             failed |= self.add(links, link, marks)
         return failed | self.add(links, link, wanted)
 

@@ -40,7 +40,7 @@ def usable_networks(*, managed: Iterable[str], of_names: Iterable[str], barred: 
 
 def _common(these: list[_Network], those: list[_Network]) -> list[_Network]:
     """Of two networks that overlap, one always contains the other."""
-    pairs = ((one, other) for one in these for other in those if one.overlaps(other))
+    pairs = ((network, other) for network in these for other in those if network.overlaps(other))
     return [max(pair, key=lambda network: network.prefixlen) for pair in pairs]
 
 

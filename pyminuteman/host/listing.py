@@ -106,7 +106,7 @@ class Listing:
                 present = leases.read_addresses(self._settings.device, self._netns)
             except OSError as error:
                 raise HostSetupError("addresses", f"the addresses of the devices cannot be read: {error}") from error
-            self._leased = frozenset(one.address for one in leases.leases_among(present, floating))
+            self._leased = frozenset(lease.address for lease in leases.leases_among(present, floating))
             self._elsewhere = self._elsewhere.difference(floating) | leases.used_by_others(present, floating)
         if with_services:
             self._there = frozenset(service.key for service in read_table(self._netns))

@@ -111,8 +111,8 @@ def _words(packed: bytes) -> list[int]:
 
 def _address_order(family: int, first: bytes, second: bytes) -> int:
     """ipvs_cmp_services and ipvs_cmp_dests: word by word, each difference wrapped; IPv4 has one word."""
-    for one, other in zip(_words(first)[: 1 if family == IPV4 else 4], _words(second), strict=False):
-        if order := _signed(one - other):
+    for word, other in zip(_words(first)[: 1 if family == IPV4 else 4], _words(second), strict=False):
+        if order := _signed(word - other):
             return order
     return 0
 

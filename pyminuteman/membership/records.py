@@ -291,7 +291,7 @@ def _versions(packed: bytes) -> tuple[Version, ...]:
     if not isinstance(packed, bytes) or len(packed) % VERSION_LAYOUT.size or len(packed) > ACCUSED_MAX * VERSION_LAYOUT.size:
         raise ValueError("versions")
     versions = tuple([Version(shared_id(id_), *rest) for id_, *rest in VERSION_LAYOUT.iter_unpack(packed)])
-    if any(one.id >= other.id for one, other in pairwise(versions)):
+    if any(version.id >= other.id for version, other in pairwise(versions)):
         raise ValueError("versions out of order")
     return versions
 

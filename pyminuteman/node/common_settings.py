@@ -71,7 +71,11 @@ class CommonSettings:
         """Their names, by id and epoch."""
         members = self._membership.members()
         known = [members[peer.id] for peer in self._membership.active_view if peer.id in members]
-        return {(one.record.id, one.record.epoch): one.record.name for one in known if one.status is MemberStatus.ALIVE}
+        return {
+            (member.record.id, member.record.epoch): member.record.name
+            for member in known
+            if member.status is MemberStatus.ALIVE
+        }
 
     async def _listen(self) -> None:
         with self._membership.subscribe(_TOPIC) as packets:

@@ -190,7 +190,7 @@ def read_document(document: object, require_files: Callable[[HealthCheck], None]
     for key, vip in vips.items():
         of_entry.setdefault(first[key][0], []).append(vip)
     warnings = [(("vip", at), text) for at, made in of_entry.items() for text in _doubts(rows[at], made, named)]
-    paired = [vip.key for made in of_entry.values() if _has_both_families(one.key for one in made) for vip in made]
+    paired = [vip.key for made in of_entry.values() if _has_both_families(vip.key for vip in made) for vip in made]
     return Reading(ordered, tuple(faults), named, tuple(warnings), frozenset(paired))
 
 
@@ -199,7 +199,7 @@ def _doubts(row: Mapping[str, Any], vips: Sequence[VIP], named: Mapping[VIPKey, 
     yield from doubts.ports_without_brackets(backend_rows.listed(row))
     listening = {vip.key.port for vip in vips}
     for vip in vips:
-        backends = (*vip.backends, *(one.template for one in named.get(vip.key, ())))
+        backends = (*vip.backends, *(backend.template for backend in named.get(vip.key, ())))
         if warning := doubts.crossed_ports(vip.key, listening, (backend.port for backend in backends)):
             yield warning
             return

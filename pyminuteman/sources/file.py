@@ -495,7 +495,8 @@ async def read_again(source: FileSource) -> bool:
     """Internal. Make an open source read its files now, and return whether they have changed. The caller sets the deadline."""
 
     def meaning() -> object:
-        return {path: (one.vips, one.named, one.problems, one.error) for path, one in source._contents.items()}  # noqa: SLF001
+        contents = source._contents.items()  # noqa: SLF001 - of this module
+        return {path: (content.vips, content.named, content.problems, content.error) for path, content in contents}
 
     before = meaning()
     await source._requests.ask()  # noqa: SLF001

@@ -179,7 +179,7 @@ class DaemonCluster:
         for node in nodes:
             self.socket(node).unlink(missing_ok=True)  # left by a killed daemon
             self.wait_until(
-                lambda: sum(not self.socket(one).exists() for one in starting) < at_a_time,
+                lambda: sum(not self.socket(node).exists() for node in starting) < at_a_time,
                 f"of n{starting}, all but {at_a_time - 1} have set up their host",
                 _START_SECONDS,
             )

@@ -214,19 +214,19 @@ class EtcdCluster:
         ]
         for member in self.members:
             shutil.rmtree(member.data, ignore_errors=True)
-            member.initial_cluster = ",".join(f"{one.name}={one.peer_url}" for one in self.members)
+            member.initial_cluster = ",".join(f"{peer.name}={peer.peer_url}" for peer in self.members)
 
 
 def free_ports(count: int) -> list[int]:
     """Distinct loopback ports that are currently free."""
     held = [socket.socket() for _ in range(count)]
     try:
-        for one in held:
-            one.bind(("127.0.0.1", 0))
-        return [int(one.getsockname()[1]) for one in held]
+        for sock in held:
+            sock.bind(("127.0.0.1", 0))
+        return [int(sock.getsockname()[1]) for sock in held]
     finally:
-        for one in held:
-            one.close()
+        for sock in held:
+            sock.close()
 
 
 def _is_stopped(pid: int) -> bool:

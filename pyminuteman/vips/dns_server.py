@@ -138,7 +138,7 @@ class DNSServer:
             for endpoint in self.endpoints:
                 pairs.append(await _bind(endpoint, self.inherited))  # noqa: PERF401 - those bound already are closed when one is not
             self.endpoints = tuple(Endpoint(*stream.getsockname()[:2]) for stream, _ in pairs)
-            self.on_bound([one.fileno() for pair in pairs for one in pair])
+            self.on_bound([sock.fileno() for pair in pairs for sock in pair])
             async with trio.open_nursery() as nursery:
                 for _, datagrams in pairs:
                     nursery.start_soon(self._answer_datagrams, datagrams, nursery)
@@ -308,7 +308,7 @@ async def _bind(
     endpoint: Endpoint, inherited: Sequence[socket.socket]
 ) -> tuple[trio.socket.SocketType, trio.socket.SocketType]:
     """A listening TCP socket and a UDP socket on one port."""
-    held = {one.type: one for one in inherited if Endpoint(*one.getsockname()[:2]) == endpoint}
+    held = {sock.type: sock for sock in inherited if Endpoint(*sock.getsockname()[:2]) == endpoint}
     if held.keys() == {socket.SOCK_STREAM, socket.SOCK_DGRAM}:
         adopt = trio.socket.from_stdlib_socket
         return adopt(held[socket.SOCK_STREAM].dup()), adopt(held[socket.SOCK_DGRAM].dup())

@@ -133,9 +133,9 @@ class HealthCheck:
             kinds = ", ".join(filter(None, FIELDS_OF_KINDS))
             raise InvalidHealthCheck("kind", f"{without_secrets(str(self.kind))!r:.60} is none of {kinds}")
         given = dict(self.given())
-        for one in fields(self)[1:]:
-            if one.name not in given:  # a set equals the default's frozenset, but cannot be hashed
-                object.__setattr__(self, one.name, one.default)
+        for setting in fields(self)[1:]:
+            if setting.name not in given:  # a set equals the default's frozenset, but cannot be hashed
+                object.__setattr__(self, setting.name, setting.default)
         for key, value in given.items():
             if key not in FIELDS_OF_KINDS[self.kind]:
                 kinds = ", ".join(kind for kind, keys in FIELDS_OF_KINDS.items() if key in keys)
@@ -157,7 +157,7 @@ class HealthCheck:
 
     def given(self) -> Iterator[tuple[str, Any]]:
         """The fields after ``kind`` that differ from their defaults."""
-        values = ((one.name, getattr(self, one.name), one.default) for one in fields(self)[1:])
+        values = ((setting.name, getattr(self, setting.name), setting.default) for setting in fields(self)[1:])
         return ((key, value) for key, value, default in values if value != default)
 
     def __str__(self) -> str:

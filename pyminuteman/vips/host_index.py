@@ -28,7 +28,9 @@ class HostIndex:
 
     def backends_on(self, host: str) -> Sequence[tuple[VIP, Backend]]:
         if host in self._vips_on and host not in self._found:
-            self._found[host] = [(self._vips[key], one) for key in self._vips_on[host] for one in self._backends_of[key][host]]
+            self._found[host] = [
+                (self._vips[key], backend) for key in self._vips_on[host] for backend in self._backends_of[key][host]
+            ]
         return self._found.get(host, ())
 
     def watch(self) -> set[str]:

@@ -31,7 +31,12 @@ def keys_of(called: BackendKey, vips: Iterable[VIP]) -> set[BackendKey]:
     """The addresses and ports that an address or a name stands for."""
     if not is_host_name(called.address):
         return {called}
-    return {one.key for vip in vips for one in vip.backends if one.name == called.address and one.port == called.port}
+    return {
+        backend.key
+        for vip in vips
+        for backend in vip.backends
+        if backend.name == called.address and backend.port == called.port
+    }
 
 
 def ignored_by(called: BackendKey, releases: Iterable[tuple[str, str | None]]) -> str:

@@ -75,7 +75,11 @@ class SlowStarts:
                 return resolution
         elif self.now is not None:
             steps = self._advance(resolution, self.now, is_running=is_running)
-        at_place = {place_of_backend(vip, one, own_addresses): steps[one.key] for one in vip.backends if one.key in steps}
+        at_place = {
+            place_of_backend(vip, backend, own_addresses): steps[backend.key]
+            for backend in vip.backends
+            if backend.key in steps
+        }
 
         def scaled(row: Destination) -> Destination:
             weight = row.weight

@@ -97,7 +97,7 @@ def of_absent_checks(observation: Observation) -> Found:
     if not away:
         return
     claims = observation.judgement.accepted
-    covered = {(claim.vip.key, one.key) for claim in claims if claim.node not in away for one in claim.vip.backends}
+    covered = {(claim.vip.key, backend.key) for claim in claims if claim.node not in away for backend in claim.vip.backends}
     hosts, names = observation.nodes_by_address(), observation.names()
     unchecked: dict[str, set[str]] = {}
     for claim in claims:

@@ -16,9 +16,11 @@ def of_absent_lookups(observation: Observation) -> Found:
     away = absent_nodes(observation)
     if not away:
         return
-    listed = [(claim.node, claim.vip.key, one) for claim in observation.judgement.accepted for one in claim.vip.backends]
+    listed = [
+        (claim.node, claim.vip.key, backend) for claim in observation.judgement.accepted for backend in claim.vip.backends
+    ]
     # An older node looks names up without publishing them, so its copy is recognized by the address.
-    covered = {(vip, one.named_key or one.key) for node, vip, one in listed if node not in away}
+    covered = {(vip, backend.named_key or backend.key) for node, vip, backend in listed if node not in away}
     names = observation.names()
     stale: dict[str, set[str]] = {}
     for node, vip, backend in listed:

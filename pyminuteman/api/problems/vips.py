@@ -73,7 +73,7 @@ def _last_change(observation: Observation, vip: VIPKey) -> float:
 
 def failed_open(observation: Observation) -> Found:
     """Services whose backends all fail."""
-    services = sorted(observation.desired.failed_open, key=lambda one: -_last_change(observation, one.vip))
+    services = sorted(observation.desired.failed_open, key=lambda service: -_last_change(observation, service.vip))
     for service in services[:LISTED_MAX]:
         backends = observation.desired.resolutions[service.vip].vip.backends if service.reason is Reason.UNHEALTHY else ()
         checks = (observation.health_of(service.vip, backend.key) for backend in backends)
@@ -117,9 +117,9 @@ def of_backends(observation: Observation) -> Found:
     troubled.sort(key=lambda row: (row[0] != "out", -_last_change(observation, row[1])))
     for _, key, resolution in troubled[:LISTED_MAX]:
         total = len(resolution.vip.backends)
-        failing = [one for one in resolution.exclusions if is_failure(one)] or resolution.exclusions
+        failing = [exclusion for exclusion in resolution.exclusions if is_failure(exclusion)] or resolution.exclusions
         times = observation.state_times.get(key, _UNKNOWN_TIMES)
-        newest = max(failing, key=lambda one: times.of(one.backend))
+        newest = max(failing, key=lambda exclusion: times.of(exclusion.backend))
         text = (
             f"{vip_name(key) or key}: {total - len(resolution.exclusions) or 'none'} of {counted(total, 'backend')} in use. "
             f"{newest.backend}: {_why(observation, newest)}. See 'minuteman backends --out'"
@@ -168,13 +168,17 @@ def _missing_tags(observation: Observation) -> Found:
     """VIPs that prefer backends by a tag which this node does not have."""
     known = {"", "host", *(name for name, _ in observation.me.tags)}
     resolutions = observation.desired.resolutions.items()
-    if vips := [(key, one.vip.settings.prefer) for key, one in resolutions if one.vip.settings.prefer not in known]:
+    if vips := [
+        (key, resolution.vip.settings.prefer) for key, resolution in resolutions if resolution.vip.settings.prefer not in known
+    ]:
         text = f"{abbreviate([key for key, _ in vips])}: prefer = {vips[0][1]!r} has no effect here. Add that tag to node.tags"
         yield "prefer", text
 
 
 def _without_ops(observation: Observation) -> Found:
-    texts = [one.why_without_ops for one in observation.desired.resolutions.values() if one.why_without_ops]
+    texts = [
+        resolution.why_without_ops for resolution in observation.desired.resolutions.values() if resolution.why_without_ops
+    ]
     for text in texts[:LISTED_MAX]:
         yield "ops", text
     yield from rest("ops", len(texts), "VIPs are served without their flag ops")
@@ -212,7 +216,9 @@ def _ejections(observation: Observation) -> Found:
     """The backends that only this host's connections show to be bad, so that no check will point anybody to them."""
     if all(probe.healthy for probe in observation.probes.values()):
         return
-    if ejected := sorted({one.backend for one in observation.desired.exclusions if one.reason is Reason.EJECTED}):
+    if ejected := sorted(
+        {exclusion.backend for exclusion in observation.desired.exclusions if exclusion.reason is Reason.EJECTED}
+    ):
         text = (
             f"this host cannot connect to {abbreviate(ejected)}, although no health check fails. "
             "Check the server, and the firewalls and routes on the way; 'minuteman backends --out' shows the errors"
@@ -279,7 +285,10 @@ def _copies(claims: Sequence[Claim], hosts: Mapping[str, str]) -> list[Claim]:
         claim
         for claim in claims
         if not claim.vip.backends
-        or any(counts[one.key] > 1 or hosts.get(one.agent or one.address) != claim.node for one in claim.vip.backends)
+        or any(
+            counts[backend.key] > 1 or hosts.get(backend.agent or backend.address) != claim.node
+            for backend in claim.vip.backends
+        )
     ]
 
 
@@ -290,7 +299,7 @@ def of_orphans(observation: Observation) -> Found:
         by_node.setdefault(claim.node, set()).add(str(claim.vip.key))
     names = observation.names()
     since = {str(node): member.since for node, member in observation.members.items()}
-    for node in sorted(by_node, key=lambda one: (-since.get(one, -inf), one))[:LISTED_MAX]:
+    for node in sorted(by_node, key=lambda candidate: (-since.get(candidate, -inf), candidate))[:LISTED_MAX]:
         text = (
             f"{names(node)} is down, and no other node lists its backends for {abbreviate(sorted(by_node[node]))}. "
             "They stay in use while they answer. List them on another node, or remove them with: "

@@ -36,7 +36,7 @@ def port_effects(ports: Mapping[str, NodePorts], node: str) -> list[str]:
     if not closed:
         return []
     line = f"its ports will refuse new clients ({abbreviate(closed)})"
-    if any(one.is_serving for other, one in ports.items() if other != node):
+    if any(port.is_serving for other, port in ports.items() if other != node):
         return [line]
     return [f"{line}: no other host is known to have an open port"]
 

@@ -49,7 +49,7 @@ def _label_of(client: DaemonClient, node: str) -> str | None:
     """
 
     def members(answer: Any) -> list[tuple[str, str, str, str]]:
-        return [(one["id"], one["name"], one["label"], one["status"]) for one in answer["members"]]
+        return [(member["id"], member["name"], member["label"], member["status"]) for member in answer["members"]]
 
     def claimants(answer: Any) -> set[str]:
         return {label for vip in answer["vips"] for label in vip["claimed_by"]}

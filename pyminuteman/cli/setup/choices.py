@@ -23,9 +23,9 @@ _VPN_DEVICES: Final = re.compile(r"(?:tailscale|tun|tap|ppp|wt|nebula|cscotun)\d
 def reachable(addresses: Iterable[HostAddress]) -> list[HostAddress]:
     """The addresses at which other hosts may reach this one: one for each device, of IPv4 if it has any."""
     by_device: dict[str, HostAddress] = {}
-    for one in addresses:
-        if one.device not in _OWN_DEVICES and not INTERNAL_DEVICE.fullmatch(one.device):
-            by_device.setdefault(one.device, one)
+    for candidate in addresses:
+        if candidate.device not in _OWN_DEVICES and not INTERNAL_DEVICE.fullmatch(candidate.device):
+            by_device.setdefault(candidate.device, candidate)
     return list(by_device.values())
 
 
@@ -38,11 +38,11 @@ def choose_address(candidates: Sequence[HostAddress], outward: Collection[str]) 
     """
     return min(
         candidates,
-        key=lambda one: (
-            is_public(one.address),
-            bool(_VPN_DEVICES.fullmatch(one.device)),
-            (one.address in outward) != is_public(one.address),
-            ":" in one.address,
+        key=lambda candidate: (
+            is_public(candidate.address),
+            bool(_VPN_DEVICES.fullmatch(candidate.device)),
+            (candidate.address in outward) != is_public(candidate.address),
+            ":" in candidate.address,
         ),
     )
 
@@ -59,10 +59,10 @@ def is_hosts_own(address: str, present: Sequence[DeviceAddress]) -> bool:
     the kernel's order, which has primary IPv4 addresses first. IPv6 has no such order, so any address with a subnet counts as
     own.
     """
-    found = next((one for one in present if one.address == address and not one.is_lease), None)
+    found = next((assigned for assigned in present if assigned.address == address and not assigned.is_lease), None)
     if found is None:
         return False
-    beside = [one for one in present if one.is_subnet_of(address)]
+    beside = [assigned for assigned in present if assigned.is_subnet_of(address)]
     if not beside:
         return True
     if found.subnet.num_addresses == 1:
@@ -70,7 +70,7 @@ def is_hosts_own(address: str, present: Sequence[DeviceAddress]) -> bool:
     if ":" in address:
         return True
     earlier = present[: present.index(found)]
-    return not any(one.index == found.index and one in earlier for one in beside)
+    return not any(assigned.index == found.index and assigned in earlier for assigned in beside)
 
 
 def collision(vip_range: IPv4Network, routes: Iterable[IPv4Network]) -> IPv4Network | None:

@@ -68,7 +68,7 @@ def left_to_do(config: Configuration, path: Path) -> Iterator[str]:
 
 def _forward(family: str, name: str, state_directory: Path) -> Iterator[str]:
     """A failure does not stop the set-up: the node works for this host's own clients, and another node holds the address."""
-    (setting,) = (one for one in sysctls.settings(forward=True, ipv6=True) if one.name == name)
+    (setting,) = (setting for setting in sysctls.settings(forward=True, ipv6=True) if setting.name == name)
     found = sysctls.step_of(Journal(), setting).check()
     if machine.is_container():  # its /proc/sys is read-only, and its /etc/sysctl.d is not the host's
         if not found.ok:

@@ -127,7 +127,7 @@ def _names(*, docker: bool) -> dict[str, Any]:
     if not docker:
         return {"names.dns_bind": _HOST_DNS} if machine.has_resolved() and _may_serve_dns(_HOST_DNS) else {}
     # Containers of every bridge network reach the gateway of the default one, which is the same on nearly all hosts.
-    gateway = next((one.address for one in global_addresses() if one.device == "docker0"), None)
+    gateway = next((assigned.address for assigned in global_addresses() if assigned.device == "docker0"), None)
     if gateway is None:
         raise Stopped(
             "Docker has no docker0 bridge, which containers need to look up the names of VIPs. Start Docker, and run this again"
@@ -245,7 +245,7 @@ def require_tcp(config: Configuration) -> None:
     Raises:
         Stopped: All of them fail.
     """
-    others = [one for one in _live_members(config) if not one["me"]][:_CONTACTS_MAX]
+    others = [member for member in _live_members(config) if not member["me"]][:_CONTACTS_MAX]
     problems = []
     for member in others:
         endpoint = Endpoint.parse(member["endpoint"])
@@ -266,7 +266,7 @@ def _live_members(config: Configuration) -> list[dict[str, Any]]:
     """The members that the daemon hears, itself included; none if it does not answer."""
     if config.api.socket is not None:
         with suppress(DaemonError), DaemonClient(config.api.socket) as client:
-            return [one for one in client.get("/v1/members")["members"] if one["status"] == "alive"]
+            return [member for member in client.get("/v1/members")["members"] if member["status"] == "alive"]
     return []
 
 
@@ -278,10 +278,10 @@ def token_of(config: Configuration) -> Token:
     """
     if config.cluster.key_file is None:
         raise Stopped("this cluster has no key, and so no token; see 'minuteman keys generate'")
-    contacts = [one["endpoint"] for one in _live_members(config)]
+    contacts = [member["endpoint"] for member in _live_members(config)]
     own = config.node.advertise or config.node.bind
     contacts = contacts or [*([] if own.address in WILDCARDS else [str(own)]), *map(str, config.cluster.contacts)]
-    usable = [one for one in dict.fromkeys(contacts) if not is_loopback(one.rpartition(":")[0].strip("[]"))]
+    usable = [contact for contact in dict.fromkeys(contacts) if not is_loopback(contact.rpartition(":")[0].strip("[]"))]
     if not usable:
         raise Stopped("no address is known at which other hosts reach this node; start the daemon, or set node.bind")
     keys = tuple(load_key_file(config.cluster.key_file))

@@ -31,7 +31,7 @@ def remarks(state: DesiredState) -> list[str]:
         if exclusion.reason not in {Reason.SOURCE, Reason.HALTED, Reason.BACKUP, Reason.FAR, Reason.UNCHECKED}
     ]
     lines += [str(failure) for failure in state.failed_open]
-    lines += [one.why_without_ops for one in state.resolutions.values() if one.why_without_ops]
+    lines += [resolution.why_without_ops for resolution in state.resolutions.values() if resolution.why_without_ops]
     return [*lines, *_local_only_warnings(state), *scheduler_warnings(state)]
 
 
@@ -88,7 +88,7 @@ def held_back(loss: Shrinkage, max_percent: float) -> list[str]:
 
 def format_vips(state: DesiredState, host_names: Iterable[BackendName] = ()) -> Iterator[str]:
     """Yield a line for each VIP with its settings, followed by its backends."""
-    names = {(one.vip, backend): one.name for one in host_names for backend in one.backends}
+    names = {(named.vip, backend): named.name for named in host_names for backend in named.backends}
     for resolution in state.resolutions.values():
         vip = resolution.vip
         yield f"{_title(resolution)}  {settings_text(vip.settings)}"

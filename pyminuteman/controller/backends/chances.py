@@ -181,7 +181,7 @@ class Chances:
 
     def take_nudges(self, now: float) -> list[Nudge]:
         """The nudges to send now. Ask after :meth:`settle`, and whenever ``resolutions`` have changed."""
-        held = {one.attempt for waiting in self._held.values() for one in waiting}
+        held = {chance.attempt for waiting in self._held.values() for chance in waiting}
         for vip, call in list(self._roll_calls.items()):
             if now < call.since + WAIT_SECONDS and self._is_anybody_missing(vip, call):
                 held |= call.attempts
@@ -192,7 +192,7 @@ class Chances:
     def release(self) -> list[bytes]:
         """Give up all held refusals."""
         held, self._held = self._held, {}
-        return [one.packet for waiting in held.values() for one in waiting]
+        return [chance.packet for waiting in held.values() for chance in waiting]
 
     def moved(self, attempt: Attempt, service: RawEndpoint, now: float) -> None:
         """Note a connection that was waiting for a backend when that was taken out, now that its conntrack entry is deleted."""
@@ -242,7 +242,7 @@ class Chances:
             return probes is not None and probes.endpoint == refuser and probes.checked_at < since
 
         vips = filter(None, map(states.table.vips.get, keys))
-        return [(vip, [one for one in states.usable(vip, refuser.family) if not has_refused(one)]) for vip in vips]
+        return [(vip, [backend for backend in states.usable(vip, refuser.family) if not has_refused(backend)]) for vip in vips]
 
     def _any_answers(self, others: _Alternatives, since: float, now: float) -> Verdict:
         verdict = Verdict.BAD
@@ -257,7 +257,7 @@ class Chances:
     def _any_may_answer(self, others: _Alternatives) -> bool:
         """Probes that have not ended in time say nothing against their backends."""
         probed = self._states.probes.backends
-        return any(one.key not in probed or not probed[one.key].fails for _, backends in others for one in backends)
+        return any(backend.key not in probed or not probed[backend.key].fails for _, backends in others for backend in backends)
 
     def _vip_at(self, endpoint: RawEndpoint) -> VIP | None:
         key = self.services.get(endpoint)

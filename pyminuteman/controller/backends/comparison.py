@@ -98,8 +98,8 @@ class Panel:
         self._now = now
         self._limit_seconds = max(LIMIT_SECONDS, _FACTOR * median(waits or [0.0]))
         self._siblings = [_Sibling(samples, self._limit_seconds, now) for samples in siblings]
-        self._bad = sum(len(one.bad) for one in self._siblings)
-        self._good = sum(len(one.good) for one in self._siblings)
+        self._bad = sum(len(sibling.bad) for sibling in self._siblings)
+        self._good = sum(len(sibling.good) for sibling in self._siblings)
 
     def _chance_of(self, streak: Sequence[Sample]) -> float:
         """Its chance on a healthy backend, by Laplace's rule of succession, so that few samples prove little."""
@@ -112,10 +112,10 @@ class Panel:
 
     def _bad_share_during(self, streak: Sequence[Sample]) -> float:
         """Siblings with a streak are left out, because they may be broken too."""
-        sound = [one for one in self._siblings if not one.has_streak]
+        sound = [sibling for sibling in self._siblings if not sibling.has_streak]
         first, last = streak[-1].began, streak[0].began
-        bad = sum(first <= began <= last for one in sound for began in one.bad)
-        good = sum(first <= began <= last for one in sound for began in one.good)
+        bad = sum(first <= began <= last for sibling in sound for began in sibling.bad)
+        good = sum(first <= began <= last for sibling in sound for began in sibling.good)
         return bad / (bad + good + 1)
 
     def judge(self, samples: Sequence[Sample]) -> Lag | None:

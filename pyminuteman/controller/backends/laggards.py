@@ -111,7 +111,7 @@ class Laggards:
         for vip, backend in self._states.backends_at(BackendKey(*server)):
             if vip.key.protocol is not Protocol.TCP or not is_watched(vip):
                 continue
-            if not any(self.samples.is_lossy(self._endpoint(vip, one), now) for one in vip.backends):
+            if not any(self.samples.is_lossy(self._endpoint(vip, backend), now) for backend in vip.backends):
                 self._states.suspect_early(vip, backend, now)
             return
 
@@ -125,7 +125,7 @@ class Laggards:
         self._named = set()
         for (key, family), servers in suspects.items():
             vip = self._states.table.vips[key]
-            usable = {self._endpoint(vip, one): one for one in self._states.usable(vip, family)}
+            usable = {self._endpoint(vip, backend): backend for backend in self._states.usable(vip, family)}
             judge = self._by_samples if key.protocol is Protocol.TCP else self._by_refusals
             named = judge(servers & usable.keys(), self._peers(vip, usable), now)
             # If more than half are bad, the latest go first. Clients have met those, and should try the others.
@@ -155,14 +155,16 @@ class Laggards:
         return any(self._states.may_use(vip, backend) for vip, backend in self._states.backends_at(BackendKey(*server)))
 
     def _refusing(self, now: float) -> list[RawEndpoint]:
-        self._refused = {server: one for server, one in self._refused.items() if now - one.last < _SAME_OUTAGE_SECONDS}
-        return [server for server, one in self._refused.items() if now - one.last <= _FOLLOWED_SECONDS]
+        self._refused = {
+            server: refusals for server, refusals in self._refused.items() if now - refusals.last < _SAME_OUTAGE_SECONDS
+        }
+        return [server for server, refusals in self._refused.items() if now - refusals.last <= _FOLLOWED_SECONDS]
 
     def _peers(self, vip: VIP, usable: dict[RawEndpoint, Backend]) -> list[RawEndpoint]:
         """The backends that could take the connections of one that is passed over, and that one itself."""
         states = self._states
-        sound = {server: one for server, one in usable.items() if not states.is_failing(vip.key, one.key)}
-        ordinary = [server for server, one in sound.items() if not one.backup]
+        sound = {server: backend for server, backend in usable.items() if not states.is_failing(vip.key, backend.key)}
+        ordinary = [server for server, backend in sound.items() if not backend.backup]
         return ordinary or list(sound)
 
     def _by_samples(self, servers: Iterable[RawEndpoint], peers: Sequence[RawEndpoint], now: float) -> _Named:

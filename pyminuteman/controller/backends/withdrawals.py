@@ -35,8 +35,8 @@ class Withdrawals:
 
 def about_to_lose(server: RawEndpoint, in_kernel: Mapping[VIPKey, Resolution], wanted: Mapping[VIPKey, VIP]) -> list[VIPKey]:
     """The VIPs that have this backend in the kernel, and a change that is not there yet."""
-    changing = ((key, one) for key, one in in_kernel.items() if wanted.get(key) is not one.vip)
-    return [key for key, one in changing if server in _servers(one)]
+    changing = ((key, resolution) for key, resolution in in_kernel.items() if wanted.get(key) is not resolution.vip)
+    return [key for key, resolution in changing if server in _servers(resolution)]
 
 
 def _servers(resolution: Resolution) -> set[RawEndpoint]:

@@ -120,7 +120,9 @@ class Edits:
             return new
         stamps = stamped.get(str(new.key), {})
         before, now = ({_name(backend, vip): backend for backend in vip.backends} for vip in (old, new))
-        kept = yield from self._follow(str(new.key), before, now, stamps, lambda one: is_refused(new.with_backends([one])))
+        kept = yield from self._follow(
+            str(new.key), before, now, stamps, lambda backend: is_refused(new.with_backends([backend]))
+        )
         if not kept:
             return new
         backends = {backend.key: backend for backend in new.backends} | {backend.key: backend for backend, _ in kept}
@@ -161,7 +163,11 @@ class Edits:
         claim = self._without_check.get(vip.key)
         if claim is None:
             return vip
-        checks = {one.settings.check for one in mistakes if one.settings.check and Claim(one).check_text == claim.check_text}
+        checks = {
+            mistake.settings.check
+            for mistake in mistakes
+            if mistake.settings.check and Claim(mistake).check_text == claim.check_text
+        }
         if len(checks) != 1:  # several differ in their secrets, which must not go to the wrong backends
             return vip
         del self._without_check[vip.key]

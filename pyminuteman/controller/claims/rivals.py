@@ -43,9 +43,9 @@ class Hosts:
     def own_backends(self, claim: Claim) -> list[Backend]:
         """The backends of a claim that are on its node's host."""
         if (host := self.addresses.get(node_of(claim))) is not None:
-            return [one for one in claim.vip.backends if (one.agent or one.address) in host]
+            return [backend for backend in claim.vip.backends if (backend.agent or backend.address) in host]
         # This node has never met it, so any host that is no member may be its own.
-        return [one for one in claim.vip.backends if one.agent and one.agent not in self.nodes_at]
+        return [backend for backend in claim.vip.backends if backend.agent and backend.agent not in self.nodes_at]
 
 
 class _Index:
@@ -107,7 +107,7 @@ class Rivals:
         own = self._hosts.own_backends(orphan)
         if is_written and len(own) < len(orphan.vip.backends):
             return None
-        rest = [one for one in own if not self._speak_for(one)]
+        rest = [backend for backend in own if not self._speak_for(backend)]
         if len(rest) == len(orphan.vip.backends) > 0:
             return orphan
         return replace(orphan, vip=orphan.vip.with_backends(rest)) if rest else None

@@ -117,7 +117,7 @@ def _backend_changes(old: Resolution | None, new: Resolution) -> Iterator[Backen
         if (known := was.get(backend)) is None or known.reason is not exclusion.reason:
             yield BackendChange(new.vip.key, backend, exclusion)
     back = was.keys() - out.keys()
-    for backend in sorted(back & {one.key for one in new.vip.backends}) if back else ():
+    for backend in sorted(back & {backend.key for backend in new.vip.backends}) if back else ():
         yield BackendChange(new.vip.key, backend, None)
 
 

@@ -188,7 +188,7 @@ class LanKeeper:
         leased = leases.leases_among(survey.present, self._host.floating)
         before, self.segments = self.segments, []
         for lan, addresses in self._group(survey, before):
-            own = frozenset(one.address for one in leased if one.index == lan.index) & addresses
+            own = frozenset(lease.address for lease in leased if lease.index == lan.index) & addresses
             try:
                 segment = self._segment_for(lan, addresses, own, before)
             except OSError as error:
@@ -199,11 +199,11 @@ class LanKeeper:
             self.segments.append(segment)
         for segment in set(before) - set(self.segments):
             segment.wire.close()
-        for one in leased:
-            owner = self.segment_of(one.address)
-            if owner is None or owner.lan.index != one.index:
+        for held in leased:
+            owner = self.segment_of(held.address)
+            if owner is None or owner.lan.index != held.index:
                 with suppress(OSError):  # it ends by itself
-                    await in_thread(leases.release, one.address, one.index)
+                    await in_thread(leases.release, held.address, held.index)
         if not self._unusable:
             self._survey_at = inf
 
@@ -213,7 +213,7 @@ class LanKeeper:
         groups: dict[tuple[int, bool], tuple[Lan, frozenset[str]]] = {}
         for address in self._host.floating:
             # A device that has lost its own address keeps its election, which remembers what it held.
-            last = (one.lan for one in before if address in one.addresses and one.lan.index in survey.devices)
+            last = (segment.lan for segment in before if address in segment.addresses and segment.lan.index in survey.devices)
             lan = survey.lans[address] or next(last, None)
             if reason := why_unusable(address, lan, survey.present):
                 self._unusable[address] = reason

@@ -51,7 +51,10 @@ class HeldVIPs:
         services = self._steered.keys() & losses.spared.keys() & current.entries.keys()
         if not services:
             return current
-        entries = {one: _with_rows(current.entries[one], self._steered[one][0], losses.spared[one]) for one in services}
+        entries = {
+            service: _with_rows(current.entries[service], self._steered[service][0], losses.spared[service])
+            for service in services
+        }
         return Snapshot({**current.entries, **entries})
 
     def steered(self, losses: Losses) -> dict[bytes, Entry]:
@@ -80,7 +83,9 @@ class HeldVIPs:
                 continue  # rule 4
             vip = self._by_service[packed] = versions[0].with_backends(_held_backends(packed, losses, versions, own_addresses))
             of_other_services = vips[vip.key].backends if vip.key in vips else ()
-            vips[vip.key] = vip.with_backends({one.key: one for one in (*of_other_services, *vip.backends)}.values())
+            vips[vip.key] = vip.with_backends(
+                {backend.key: backend for backend in (*of_other_services, *vip.backends)}.values()
+            )
         self.vips = vips
 
 

@@ -74,7 +74,10 @@ class Resets:
                 self._first_round = trio.Event()
             self._waiting += connections
             self._wake.set()
-        return frozenset(ServiceKey.tcp(*endpoint) for endpoint in {(one.virtual, one.virtual_port) for one in connections})
+        return frozenset(
+            ServiceKey.tcp(*endpoint)
+            for endpoint in {(connection.virtual, connection.virtual_port) for connection in connections}
+        )
 
     async def wait_for_first_round(self) -> None:
         """Wait until the clients of the last :meth:`send` have had time to answer. That usually takes a quarter of a second."""
@@ -114,20 +117,20 @@ class Resets:
 def _knock(connections: Sequence[Connection]) -> str:
     """Send each client a SYN. Return the last error, if any."""
     error, is_local = "", cache(is_assigned)
-    for one in connections:
+    for connection in connections:
         try:
-            with socket.socket(socket.AF_INET6 if ":" in one.virtual else socket.AF_INET) as sock:
+            with socket.socket(socket.AF_INET6 if ":" in connection.virtual else socket.AF_INET) as sock:
                 sock.setblocking(False)
                 # Only in repair mode can a port be bound at which a server of this host listens on all addresses.
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
-                sock.bind((one.virtual, one.virtual_port))
+                sock.bind((connection.virtual, connection.virtual_port))
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 0)
                 # The mark lets it pass the guard, which covers the VIP and the source address of a sticky VIP's local clients.
-                if one.client == one.virtual or is_local(one.client):
+                if connection.client == connection.virtual or is_local(connection.client):
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESET_MARK)
                 with suppress(BlockingIOError, ConnectionRefusedError):
-                    sock.connect((one.client, one.client_port))
+                    sock.connect((connection.client, connection.client_port))
         except OSError as failure:
             hint = "; a port below 1024 needs CAP_NET_BIND_SERVICE" if failure.errno == EACCES else ""
-            error = f"{format_endpoint(one.virtual, one.virtual_port)}: {failure.strerror}{hint}"
+            error = f"{format_endpoint(connection.virtual, connection.virtual_port)}: {failure.strerror}{hint}"
     return error

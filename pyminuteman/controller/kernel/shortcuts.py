@@ -88,7 +88,7 @@ class Shortcuts:
             with trio.move_on_after(next(waits, inf)):
                 await self._changed.wait()
                 self._changed, waits = trio.Event(), iter(_RETRY_SECONDS)
-            containers = {one.container for found in self._shortcuts.values() for one in found if one.has_weight}
+            containers = {shortcut.container for found in self._shortcuts.values() for shortcut in found if shortcut.has_weight}
             try:
                 unknown = await trio.to_thread.run_sync(set_hairpin, containers)
             except HostSetupError as error:
@@ -100,4 +100,4 @@ class Shortcuts:
 
 
 def _vips(shortcuts: Mapping[VIPKey, frozenset[_Shortcut]]) -> frozenset[str]:
-    return frozenset(one.vip for found in shortcuts.values() for one in found)
+    return frozenset(shortcut.vip for found in shortcuts.values() for shortcut in found)

@@ -27,8 +27,10 @@ class Trials:
 
     def follow(self, before: Iterable[Resolution], after: Iterable[Resolution]) -> None:
         """Take the resolutions that have changed."""
-        known = {service.key: self._connections.pop(service.key, {}) for one in before for service, _ in one.services}
-        for service, rows in (pair for one in after if one.exclusions for pair in one.services):
+        known = {
+            service.key: self._connections.pop(service.key, {}) for resolution in before for service, _ in resolution.services
+        }
+        for service, rows in (pair for resolution in after if resolution.exclusions for pair in resolution.services):
             if keys := {row.key for row in rows if row.upper_threshold}:
                 counted = known.get(service.key, {})
                 self._connections[service.key] = {key: counted[key] for key in keys & counted.keys()}

@@ -68,7 +68,7 @@ def displaced(me: Record, members: Collection[Member]) -> frozenset[NodeId]:
         return frozenset()  # as nearly always, which saves the search
     names = {me.endpoint: me.name}
     found = set()
-    for member in sorted(members, key=lambda one: (one.status is not MemberStatus.ALIVE, -one.since)):
+    for member in sorted(members, key=lambda member: (member.status is not MemberStatus.ALIVE, -member.since)):
         record = member.record
         name = names.setdefault(record.endpoint, record.name)
         if name != record.name and member.status is not MemberStatus.ALIVE:
@@ -80,7 +80,9 @@ def _successors(me: Record, members: Iterable[Member]) -> dict[NodeId, NodeId]:
     # The port counts too: a daemon and a program on one host have the same name and address.
     holders: dict[tuple[str, Endpoint], NodeId] = {(me.name, me.endpoint): me.id}
     successors = {}
-    for member in sorted(members, key=lambda one: (one.status is not MemberStatus.ALIVE, -one.record.epoch, -one.since)):
+    for member in sorted(
+        members, key=lambda member: (member.status is not MemberStatus.ALIVE, -member.record.epoch, -member.since)
+    ):
         record = member.record
         holder = holders.setdefault((record.name, record.endpoint), record.id)
         if holder != record.id and member.status is not MemberStatus.ALIVE:

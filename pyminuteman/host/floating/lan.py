@@ -86,12 +86,12 @@ def _device(payload: bytes) -> Device | None:
 
 def find_lan(address: str, present: Collection[DeviceAddress], devices: Mapping[int, Device]) -> Lan | None:
     """The LAN of the device whose subnet contains the address; None if there is none."""
-    near = [one for one in present if one.index in devices and one.is_subnet_of(address)]
+    near = [assigned for assigned in present if assigned.index in devices and assigned.is_subnet_of(address)]
     if not near:
         return None
     # The kernel, too, prefers the smallest subnet, and a device that works.
-    chosen = min(near, key=lambda one: (-one.prefix, not devices[one.index].has_carrier, one.index))
-    link_local = (one for one in present if one.index == chosen.index and one.address.startswith("fe80:"))
+    chosen = min(near, key=lambda assigned: (-assigned.prefix, not devices[assigned.index].has_carrier, assigned.index))
+    link_local = (assigned for assigned in present if assigned.index == chosen.index and assigned.address.startswith("fe80:"))
     source = next(link_local, chosen) if ":" in address else chosen
     device = devices[chosen.index]
     return with_gateway(Lan(device.name, device.index, device.mac, source.address, None))
@@ -112,7 +112,7 @@ def why_unusable(address: str, lan: Lan | None, present: Collection[DeviceAddres
         )
     if address == lan.gateway:
         return f"it is the gateway of {lan.device}. Put a free address into host.floating"
-    for one in present:
-        if one.is_subnet_of(address) and ip_address(address) in one.reserved():
-            return f"it is reserved in the subnet {one.subnet}. Put a free address into host.floating"
+    for assigned in present:
+        if assigned.is_subnet_of(address) and ip_address(address) in assigned.reserved():
+            return f"it is reserved in the subnet {assigned.subnet}. Put a free address into host.floating"
     return ""

@@ -78,12 +78,12 @@ def index_of(device: str) -> int:
 
 def leases_among(present: Collection[DeviceAddress], floating: Collection[str]) -> list[DeviceAddress]:
     """The leases of these floating addresses."""
-    return [one for one in present if one.is_lease and one.address in floating]
+    return [assigned for assigned in present if assigned.is_lease and assigned.address in floating]
 
 
 def used_by_others(present: Collection[DeviceAddress], floating: Collection[str]) -> frozenset[str]:
     """The floating addresses that another program, such as keepalived, has given to a device of this host."""
-    return frozenset(one.address for one in present if not one.is_lease and one.address in floating)
+    return frozenset(assigned.address for assigned in present if not assigned.is_lease and assigned.address in floating)
 
 
 def lease(address: str, index: int) -> None:
@@ -116,8 +116,8 @@ def release_all(floating: Collection[str], vip_device: str, netns: str | None) -
     """
     try:
         left = leases_among(read_addresses(vip_device, netns), floating) if floating else []
-        for one in left:
-            release(one.address, one.index, netns)
+        for lease in left:
+            release(lease.address, lease.index, netns)
     except OSError as error:
         raise HostSetupError("floating", f"the floating addresses cannot be removed: {error}") from error
     return bool(left)

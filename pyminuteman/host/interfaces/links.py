@@ -146,7 +146,7 @@ class Links:
     def addresses(self, how: Announce, link: Link) -> frozenset[str]:
         """The virtual addresses on a device. Of routes, only ours (protocol 77) are listed."""
         if how is Announce.ADDRESS:
-            return frozenset(one.address for one in self._single_addresses(link))
+            return frozenset(assigned.address for assigned in self._single_addresses(link))
         ipv6 = self._routed(socket.AF_INET6, LOCAL_TABLE, LOOPBACK_INDEX)
         if how is Announce.ROUTE:
             ipv6 &= self._routed(socket.AF_INET6, MAIN_TABLE, link.index)
@@ -158,7 +158,7 @@ class Links:
 
     def sources(self, link: Link) -> frozenset[str]:
         """The virtual addresses on a device that the kernel may choose as the source of other traffic."""
-        return frozenset(one.address for one in self._single_addresses(link) if _may_be_a_source(one))
+        return frozenset(assigned.address for assigned in self._single_addresses(link) if _may_be_a_source(assigned))
 
     def is_bare(self, link: Link) -> bool:
         """Whether a device has no address but the link-local one that the kernel gives it."""
@@ -169,7 +169,7 @@ class Links:
         """The addresses of all other devices."""
         own = 0 if link is None else link.index
         others = (payload for payload in self._dump_addresses(0) if messages.ADDRESS.unpack_from(payload)[-1] != own)
-        return frozenset(one.address for one in filter(None, map(messages.decode_address, others)))
+        return frozenset(assigned.address for assigned in filter(None, map(messages.decode_address, others)))
 
     def routes(self, family: int, device: int, table: int = LOCAL_TABLE) -> list[Route]:
         """Our routes through one device."""
@@ -189,7 +189,7 @@ class Links:
 
     def _single_addresses(self, link: Link) -> list[Address]:
         found = filter(None, map(messages.decode_address, self._dump_addresses(link.index)))
-        return [one for one in found if one.device == link.index and one.is_single]
+        return [assigned for assigned in found if assigned.device == link.index and assigned.is_single]
 
     def _dump_addresses(self, index: int) -> list[bytes]:
         with _Explained("list virtual addresses", except_for=ENODEV):
@@ -210,10 +210,12 @@ class Links:
             HostSetupError: The socket failed, possibly after some changes.
         """
         ordered = sorted(addresses)
-        requests = [(one, request) for one in ordered for request in _requests(how, link, one, add=add, source=source)]
+        requests = [
+            (address, request) for address in ordered for request in _requests(how, link, address, add=add, source=source)
+        ]
         failed = self.carry_out(requests, add=add)
         if add and how is Announce.ADDRESS:
-            self._wait_until_local(one for one in ordered if ":" in one and one not in failed)
+            self._wait_until_local(address for address in ordered if ":" in address and address not in failed)
         return failed
 
     @staticmethod

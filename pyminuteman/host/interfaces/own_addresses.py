@@ -40,8 +40,12 @@ def own_among(payloads: Iterable[bytes], devices: Mapping[int, str], lease_secon
             continue
         if (entry := decode_address(payload)) is not None:
             found.append(entry)
-    subnets = {(one.device, ip_network((one.address, one.prefix), strict=False)): one for one in found if not one.is_single}
-    return frozenset(one.address for one in found if not _floats(one, subnets.values(), lease_seconds))
+    subnets = {
+        (assigned.device, ip_network((assigned.address, assigned.prefix), strict=False)): assigned
+        for assigned in found
+        if not assigned.is_single
+    }
+    return frozenset(assigned.address for assigned in found if not _floats(assigned, subnets.values(), lease_seconds))
 
 
 def _floats(entry: Address, subnets: Collection[Address], lease_seconds: int) -> bool:
@@ -50,7 +54,7 @@ def _floats(entry: Address, subnets: Collection[Address], lease_seconds: int) ->
     if entry.valid_seconds != FOREVER:
         return entry.valid_seconds <= lease_seconds  # a longer lease comes from DHCP
     # By default, keepalived adds an address without a subnet to the device that has the subnet.
-    beside = (ip_network((one.address, one.prefix), strict=False) for one in subnets if one.device == entry.device)
+    beside = (ip_network((subnet.address, subnet.prefix), strict=False) for subnet in subnets if subnet.device == entry.device)
     return any(ip_address(entry.address) in subnet for subnet in beside)
 
 

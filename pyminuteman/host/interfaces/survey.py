@@ -30,7 +30,7 @@ def global_addresses() -> list[HostAddress]:
         _, _, flags, scope, _ = ADDRESS.unpack_from(payload)
         if not scope and not flags & _SHORT_LIVED and (entry := decode_address(payload)) is not None:
             found.append(HostAddress(entry.address, socket.if_indextoname(entry.device)))
-    return sorted(found, key=lambda one: ":" in one.address)
+    return sorted(found, key=lambda assigned: ":" in assigned.address)
 
 
 def routed_networks(without_device: str) -> list[IPv4Network]:

@@ -80,7 +80,8 @@ class SampleReader:
         self.overflows += overflows
         found = (nfnetlink.attributes_of_message(payload) for kind, payload in reports if kind == LOG)
         segments = (
-            segment_of(one.get(_LOGGED_PAYLOAD, b""), is_own=one.get(_PACKET_HEADER, b"")[_HOOK] == _LOCAL_OUT) for one in found
+            segment_of(attributes.get(_LOGGED_PAYLOAD, b""), is_own=attributes.get(_PACKET_HEADER, b"")[_HOOK] == _LOCAL_OUT)
+            for attributes in found
         )
         return [segment for segment in segments if segment is not None]
 

@@ -16,7 +16,7 @@ def owner(drop: Drop) -> str:
     names = [rule.chain]
     if rule.chain == drop.base.policy.chain:
         # A rule is the operator's own, except for firewalld's final REJECT.
-        children = [one.next_chain for one in table.chains[rule.chain]]
+        children = [other.next_chain for other in table.chains[rule.chain]]
         names = [name for name in children if not rule.number or (name.endswith("_ZONES") and rule.action == "reject")]
     if any(name.startswith("MINUTEMAN") for name in names) and rule.number:
         return "minuteman"

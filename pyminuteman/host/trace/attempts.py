@@ -51,10 +51,18 @@ class Attempt:
 
     def requests(self, station: Station, *, leaving: bool) -> list[Sighting]:
         seen = self.seen.get(station, ())
-        return [one for one in seen if one.is_leaving == leaving and one.source.port in self.ports and not one.is_reset]
+        return [
+            sighting
+            for sighting in seen
+            if sighting.is_leaving == leaving and sighting.source.port in self.ports and not sighting.is_reset
+        ]
 
     def replies(self, station: Station, *, leaving: bool) -> list[Sighting]:
-        return [one for one in self.seen.get(station, ()) if one.is_leaving == leaving and one.destination.port in self.ports]
+        return [
+            sighting
+            for sighting in self.seen.get(station, ())
+            if sighting.is_leaving == leaving and sighting.destination.port in self.ports
+        ]
 
 
 def make(attempts: Sequence[Attempt], connections: Callable[[], Iterable[Connection]], timeout_seconds: float) -> None:
@@ -62,7 +70,10 @@ def make(attempts: Sequence[Attempt], connections: Callable[[], Iterable[Connect
     protocol = PROTOCOLS[attempts[0].protocol]
     with ExitStack() as stack:
         stations = {station for attempt in attempts for station in attempt.way}
-        captures = {one: stack.enter_context(closing(one.inside(partial(Capture, one.version, protocol)))) for one in stations}
+        captures = {
+            station: stack.enter_context(closing(station.inside(partial(Capture, station.version, protocol))))
+            for station in stations
+        }
         sockets = _bind(attempts, stack)
         _watch(attempts, captures)
         waiting = stack.enter_context(selectors.DefaultSelector())
@@ -132,7 +143,7 @@ def _wait(waiting: selectors.BaseSelector, seconds: float) -> None:
 
 
 def _note_backends(attempts: Sequence[Attempt], connections: Iterable[Connection]) -> None:
-    ours = {(one.protocol.upper(), *one.client, *one.target): one for one in attempts if one.balancer}
+    ours = {(attempt.protocol.upper(), *attempt.client, *attempt.target): attempt for attempt in attempts if attempt.balancer}
     for entry in connections:
         attempt = ours.get((entry.protocol, entry.client, entry.client_port, entry.virtual, entry.virtual_port))
         if attempt is None or (attempt.error and entry.state in {"FIN_WAIT", "TIME_WAIT"}):  # an earlier one from that port

@@ -69,12 +69,16 @@ def _samples(managed: Sequence[str], netns: str | None) -> list[_Sample]:
             key = service.key
             if key.protocol is None or len(samples) == _SAMPLES_MAX:
                 continue
-            network = next((str(one) for one in networks if ip_address(key.address) in one), "" if managed else key.address)
+            network = next(
+                (str(network) for network in networks if ip_address(key.address) in network), "" if managed else key.address
+            )
             backend = next((Endpoint(row.address, row.port) for row in rows if (":" in row.address) == (":" in network)), None)
             if network:
                 sample = _Sample(network, key.protocol.name.lower(), Endpoint(key.address, key.port), backend)
                 samples.setdefault((network, sample.protocol, key.port), sample)
-    return [*samples.values()] or [_Sample(str(one), "tcp", Endpoint(str(one[-1]), _SERVER_PORT), None) for one in networks]
+    return [*samples.values()] or [
+        _Sample(str(network), "tcp", Endpoint(str(network[-1]), _SERVER_PORT), None) for network in networks
+    ]
 
 
 def _clients(host: Station, *, forward: bool, floating: str | None = None) -> Iterator[tuple[str, End, Severity]]:

@@ -163,7 +163,7 @@ def _walk(table: Table, chain: str, packet: Packet, known: dict[str, _Ways], dep
             ways = known[rule.next_chain]
         else:
             ways = _Ways([(rule, True)] * (rule.action in {"drop", "reject"}), rule.action == "accept", rule.action == "return")
-        found |= {id(one): (one, sure and bool(matches)) for one, sure in ways.drops}
+        found |= {id(drop): (drop, sure and bool(matches)) for drop, sure in ways.drops}
         accepts |= ways.accepts
         returns |= ways.returns and rule.action != "jump"
         if matches and not (ways.returns and rule.action == "jump"):

@@ -71,12 +71,16 @@ def trace(
     version = 6 if ":" in key.address else 4
     way = [*([Station(*place, version)] if place else []), Station(HOST, None, version)]
     balancer, rows = (way[-1], rows) if own_rows is None else (way[0], own_rows)
-    notes = [f"Some firewall rules of {one.name} could not be read: {reason}" for one in way for reason in one.unread]
-    backends = [one for one in dict.fromkeys([*(rows or ()), *more_backends]) if (":" in one.address) == (":" in vip.address)]
+    notes = [f"Some firewall rules of {step.name} could not be read: {reason}" for step in way for reason in step.unread]
+    backends = [
+        backend
+        for backend in dict.fromkeys([*(rows or ()), *more_backends])
+        if (":" in backend.address) == (":" in vip.address)
+    ]
     if len(backends) > BACKENDS_MAX:
         notes.append(f"Only the first {BACKENDS_MAX} of {len(backends)} backends were tried directly.")
     ways = [way] if balancer is way[0] else [way, [balancer]]
-    direct = [Attempt(protocol, backend, one) for backend in backends[:BACKENDS_MAX] for one in ways]
+    direct = [Attempt(protocol, backend, way) for backend in backends[:BACKENDS_MAX] for way in ways]
     untried = {backend for backend, row in (rows or {}).items() if row.weight}
     count = min(len(untried), BACKENDS_MAX) or 1
     balanced: list[Attempt] = []
@@ -121,4 +125,6 @@ def _rows(key: ServiceKey, netns: str | None) -> dict[Endpoint, Destination] | N
 
 def _seen_backend(attempt: Attempt, balancer: Station, rows: Mapping[Endpoint, Destination]) -> Endpoint | None:
     """With one-packet scheduling, or after the second chance, IPVS keeps no entry. The packets still show its choice."""
-    return next((one.destination for one in attempt.requests(balancer, leaving=True) if one.destination in rows), None)
+    return next(
+        (request.destination for request in attempt.requests(balancer, leaving=True) if request.destination in rows), None
+    )

@@ -153,7 +153,7 @@ class _Judge:
         some_backend = next(iter(self.rows), None) if station is self.attempt.balancer and not self.attempt.backend else None
         whole = [packet for leg in self._legs(station, some_backend) for packet in leg]
         later = station.certain_drops(whole[whole.index(drop.packet) if drop.packet in whole else 0 :])
-        lines = dict.fromkeys(station.command(advice.remedy(one, one.packet.target.address)) for one in (drop, *later))
+        lines = dict.fromkeys(station.command(advice.remedy(event, event.packet.target.address)) for event in (drop, *later))
         verb = f"{'' if is_proved else 'probably '}{'rejects' if drop.rule.action == 'reject' else 'drops'}"
         what = (
             f"the firewall of {station.name} {verb} the {'reply' if drop.packet.is_reply else 'packet'}: {advice.culprit(drop)}"
@@ -223,7 +223,7 @@ class _Judge:
         if station is self.attempt.way[0] or not arrived:
             return None
         client, device = arrived[-1].source.address, arrived[-1].device
-        if station.device_to(client) in {one.device for one in arrived}:
+        if station.device_to(client) in {request.device for request in arrived}:
             return None
         what = f"{station.name} has no route back to {client} through {device}"
         return Verdict(Step.WAY_BACK, what, station.command(f"ip route replace {client} dev {device}"))
@@ -347,7 +347,7 @@ class _Judge:
     def _no_hairpin(self, station: Station) -> Verdict | None:
         """A bridge sends no frame back through the port that it came from (should_deliver in net/bridge/br_forward.c)."""
         arrived = self.attempt.requests(station, leaving=False)
-        if self.server.address != self.attempt.client.address or len({one.device for one in arrived}) <= 1:
+        if self.server.address != self.attempt.client.address or len({request.device for request in arrived}) <= 1:
             return None
         what = "the client was balanced to itself, and its bridge does not send the reply back through the same port"
         return Verdict(Step.WAY_BACK, what, station.command(f"ip link set {arrived[0].device} type bridge_slave hairpin on"))

@@ -277,7 +277,9 @@ def _places(networks: Mapping[str, Any]) -> tuple[Place, ...]:
     places = []
     for name, row in sorted(networks.items()):
         known = [address(table(row).get(key)) for key in ("IPAddress", "GlobalIPv6Address")]
-        places.append(Place(text(table(row).get("NetworkID")) or name, tuple(one for one in known if one is not None)))
+        places.append(
+            Place(text(table(row).get("NetworkID")) or name, tuple(address for address in known if address is not None))
+        )
     return tuple(places)
 
 

@@ -484,7 +484,11 @@ class _Session:
         if container is None:
             return None
         used = {place.network for place in container.places if place.addresses}
-        bound = {one.address for bindings in container.ports.values() for one in bindings} - {"", *WILDCARDS, *self._hosts}
+        bound = {binding.address for bindings in container.ports.values() for binding in bindings} - {
+            "",
+            *WILDCARDS,
+            *self._hosts,
+        }
         # A network may have been created or removed since the list, and a port may be published on its gateway.
         if used - self._drivers.keys() or (bound and self.is_read):
             await self._read_networks()
@@ -559,10 +563,10 @@ class _Session:
 
 def _given_out(member: Sequence[str], outward: Sequence[str]) -> tuple[str, ...]:
     """The host's address in each family. Those of the default routes count only if the cluster is on that network."""
-    known = [one for one in member if one not in WILDCARDS and not is_loopback(one)]
+    known = [own for own in member if own not in WILDCARDS and not is_loopback(own)]
     by_family: dict[bool, str] = {}
-    for one in [*known, *outward] if not known or known[0] in outward else known:
-        by_family.setdefault(":" in one, one)
+    for own in [*known, *outward] if not known or known[0] in outward else known:
+        by_family.setdefault(":" in own, own)
     return tuple(by_family.values())
 
 

@@ -70,7 +70,12 @@ class HostNetwork:
 
     def addresses(self, container: Container, drivers: Collection[str]) -> list[str]:
         """A container's addresses on networks with these drivers."""
-        return [one for place in container.places if self.drivers.get(place.network, "") in drivers for one in place.addresses]
+        return [
+            address
+            for place in container.places
+            if self.drivers.get(place.network, "") in drivers
+            for address in place.addresses
+        ]
 
     def is_private(self, address: str) -> bool:
         """Whether an address of this host would mean something else on other hosts."""
@@ -234,7 +239,9 @@ class _Claims:
         else:
             document |= {name: setting(name, value) for name, value in settings.items()}
         vip = parse_vip_with(document, list(claim.rows.values()), self._problems)
-        return vip.with_backends(self._marked(vip, one, claim.containers[one.address, one.port]) for one in vip.backends)
+        return vip.with_backends(
+            self._marked(vip, backend, claim.containers[backend.address, backend.port]) for backend in vip.backends
+        )
 
     def _marked(self, vip: VIP, backend: Backend, container: Container) -> Backend:
         """Add what no document can say: whether the container is stopping or unhealthy, and where the port of its check is."""
@@ -275,7 +282,11 @@ def _published_ports(container: Container, address: str) -> frozenset[PortKey]:
     """The ports of a host's address that lead to the same port of the container."""
     covering = {"", address, WILDCARDS[":" in address]}
     return frozenset(
-        port for port, bindings in container.ports.items() for one in bindings if one.port == port[1] if one.address in covering
+        port
+        for port, bindings in container.ports.items()
+        for binding in bindings
+        if binding.port == port[1]
+        if binding.address in covering
     )
 
 
@@ -394,7 +405,7 @@ def _published(binding: Binding, number: int, bridged: Sequence[str], hosts: Seq
     for address in _known(hosts) if is_any else [binding.address]:
         if is_any and binding.address and (":" in binding.address) != (":" in address):
             continue
-        local = next((one for one in bridged if (":" in one) == (":" in address)), "")
+        local = next((inside for inside in bridged if (":" in inside) == (":" in address)), "")
         row = _row(address, binding.port, hosts[0] if hosts else address)
         rows.append({**row, "local": format_endpoint(local, number)} if local else row)
     return rows

@@ -188,7 +188,9 @@ class _World:
         def mend() -> None:
             machines = self.cores.machines
             addresses = {host.endpoint.address for host in victims}
-            late = [one for one in sorted(machines.servers) if one.address in addresses and self.rng.random() < _LATE_SHARE]
+            late = [
+                server for server in sorted(machines.servers) if server.address in addresses and self.rng.random() < _LATE_SHARE
+            ]
             for server in late:
                 machines.serve(server, on=False)
             for host in victims:

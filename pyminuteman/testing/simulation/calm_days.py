@@ -59,13 +59,13 @@ class Day:
         inside = [host.endpoint.address for host in self.world.hosts]
         self.addresses = [*inside, *OUTSIDE[: rng.choice((6 - nodes, 6))]]
         self.drawn = [draw(rng, number + 1, self.addresses) for number in range(rng.randint(1, 3))]
-        vips = [one.vip for one in self.drawn]
+        vips = [drawn.vip for drawn in self.drawn]
         claimants = rng.choice((1, nodes))
         for number, address in enumerate(inside):
             self.machines.add(address, [Listed("vips", vips)] if number < claimants else [])
-        for one in self.drawn:
-            self._start_servers(one)
-        self.calm = Calm(self.world, self.machines, vips, {key for one in self.drawn for key in one.replicas})
+        for drawn in self.drawn:
+            self._start_servers(drawn)
+        self.calm = Calm(self.world, self.machines, vips, {key for drawn in self.drawn for key in drawn.replicas})
         cores.after_sync.append(self.calm.synced)
         self._is_strained = False
 
@@ -117,7 +117,7 @@ class Day:
     def host_pauses(self) -> None:
         """A machine is off the network for a moment, as in a live migration."""
         address = self.rng.choice(self.rng.choice(self.drawn).vip.backends).address
-        seconds = self.rng.uniform(1.0, min(one.tolerated_seconds for one in self.drawn))
+        seconds = self.rng.uniform(1.0, min(drawn.tolerated_seconds for drawn in self.drawn))
         self.log(f"{address} is unreachable for {seconds:.1f} s")
         self.machines.away_until[address] = self.world.now + seconds
         away = [host for host in self.world.hosts if host.endpoint.address == address]
@@ -146,7 +146,7 @@ class Day:
     def overload(self) -> None:
         """The accept queues of all backends are full most of the time."""
         share = self.rng.uniform(0.3, _DROPPED_MAX)
-        vips = [one.vip for one in self.drawn if one.tolerates_overload]
+        vips = [drawn.vip for drawn in self.drawn if drawn.tolerates_overload]
         self.log(f"the backends of {len(vips)} VIPs drop {share:.0%} of all SYNs")
         self.machines.overloaded = {backend.key: share for vip in vips for backend in vip.backends if not backend.backup}
         self._strain()

@@ -43,7 +43,8 @@ class DrawnVIP(NamedTuple):
 
     def __str__(self) -> str:
         backends = [
-            f"{one.key}{' (backup)' * one.backup}{' (replica)' * (one.key in self.replicas)}" for one in self.vip.backends
+            f"{backend.key}{' (backup)' * backend.backup}{' (replica)' * (backend.key in self.replicas)}"
+            for backend in self.vip.backends
         ]
         return f"{self.vip.key} has {', '.join(backends)} and {self.vip.settings}"
 
@@ -94,7 +95,9 @@ class Listed:
 
     def __init__(self, name: str, vips: Sequence[VIP]) -> None:
         self.name = name
-        self.vips: dict[VIPKey, tuple[BackendKey, ...]] = {vip.key: tuple(one.key for one in vip.backends) for vip in vips}
+        self.vips: dict[VIPKey, tuple[BackendKey, ...]] = {
+            vip.key: tuple(backend.key for backend in vip.backends) for vip in vips
+        }
         self.is_readable = True
         self._listed = SourceState.of(vips)
         self._state: SourceState | None = None

@@ -89,8 +89,8 @@ class Prober:
 
 
 def _take_ended(attempts: list[tuple[Probe, _Attempt]], now: float) -> list[tuple[Probe, _Attempt]]:
-    ended = [one for one in attempts if one[1].ends_at <= now]
-    attempts[:] = [one for one in attempts if one[1].ends_at > now]
+    ended = [running for running in attempts if running[1].ends_at <= now]
+    attempts[:] = [running for running in attempts if running[1].ends_at > now]
     return ended
 
 
@@ -143,7 +143,7 @@ class Checks:
         """The time of the next check or result."""
 
     def watch(self, targets: Mapping[CheckKey, Target], now: float) -> None:
-        self._watched = {key: one for key, one in self._watched.items() if targets.get(key) == one.target}
+        self._watched = {key: watched for key, watched in self._watched.items() if targets.get(key) == watched.target}
         for key, target in targets.items():
             if key not in self._watched:
                 state = Hysteresis(target.policy, self._rng, now)
@@ -155,13 +155,15 @@ class Checks:
         if now < self.due:
             return False
         has_changed = False
-        for one in self._watched.values():
-            if one.due > now:
+        for watched in self._watched.values():
+            if watched.due > now:
                 continue
-            if one.attempt is None:
-                one.attempt = _Attempt(now, one.target.policy.timeout_seconds, self._dial(one.target), self._is_at_fault)
+            if watched.attempt is None:
+                watched.attempt = _Attempt(
+                    now, watched.target.policy.timeout_seconds, self._dial(watched.target), self._is_at_fault
+                )
             else:
-                has_changed |= one.end(one.attempt, now)
+                has_changed |= watched.end(watched.attempt, now)
         self._end_repeats(now)
         self._schedule()
         return has_changed
@@ -186,10 +188,10 @@ class Checks:
                 then(now)
 
     def known(self) -> dict[CheckKey, Health]:
-        return {key: one.health for key, one in self._watched.items()}
+        return {key: watched.health for key, watched in self._watched.items()}
 
     def _schedule(self) -> None:
-        self.due = min((one.due for one in self._watched.values()), default=inf)
+        self.due = min((watched.due for watched in self._watched.values()), default=inf)
 
     def _dial(self, target: Target) -> Reply:
         check = getattr(target.check, "check", target.check)  # a check at another port wraps the real one

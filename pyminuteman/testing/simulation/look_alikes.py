@@ -92,7 +92,9 @@ class Day:
             for at in range(number)
         ]
         settings = VIPSettings(scheduler=rng.choice(("rr", "wlc")), prefer=prefer)
-        self.log(f"{settings.scheduler} has the weights {[one.weight for one in backends]}, and prefers the first {near}")
+        self.log(
+            f"{settings.scheduler} has the weights {[backend.weight for backend in backends]}, and prefers the first {near}"
+        )
         if happens(rng, 0.3):
             backends.append(Backend("10.0.2.1", 8999, backup=True))
         return VIP.tcp("11.0.0.1", 80, backends, settings)
@@ -133,7 +135,7 @@ class Day:
         late, time = self.rng.choice(self.ordinary), self.rng.uniform(0, self.seconds)
         self.log(f"{late} will join at {time:.1f} s")
         self.host.rows.clear()
-        self.host.configure(replace(self.vip, backends=tuple(one for one in self.vip.backends if one.key != late)))
+        self.host.configure(replace(self.vip, backends=tuple(backend for backend in self.vip.backends if backend.key != late)))
         self.host.call_at(time, partial(self.host.configure, self.vip))
 
     def overload(self) -> None:
@@ -145,9 +147,9 @@ class Day:
 
     def _set_load(self, load: float) -> None:
         is_weighted = self.vip.settings.scheduler == "wlc"
-        sizes = {one.key: one.weight if is_weighted else 1 for one in self.vip.backends}
+        sizes = {backend.key: backend.weight if is_weighted else 1 for backend in self.vip.backends}
         for key, server in self.servers.items():
-            server.gap_seconds = load * sum(sizes[one] for one in self.in_use) / sizes[key] / self.rate
+            server.gap_seconds = load * sum(sizes[backend] for backend in self.in_use) / sizes[key] / self.rate
 
     def break_down(self, key: BackendKey, fault: str, start: float, end: float) -> None:
         self.log(f"{key} {fault} from {start:.1f} s to {end:.1f} s")

@@ -43,14 +43,16 @@ def handshakes_in_flight(seed: int) -> list[str]:
 
     def delete_stale_flows(machine: Machine) -> None:
         cores = (process.node for process in day.world.processes)
-        core = next((one for one in cores if isinstance(one, BalancerCore) and one.machine is machine), None)
+        core = next((core for core in cores if isinstance(core, BalancerCore) and core.machine is machine), None)
         if core is None:
             return
         flows, now = changes[core], day.world.now
         flows.follow(core.state, frozenset(service.key for service in core.state.services), now)
         flows.confirm(core.controller.states.has_met_failure, now)
         stale, flows.stale = flows.stale, {}
-        backends = {BackendKey(*place) for one in stale.values() for places in one.services.values() for place in places}
+        backends = {
+            BackendKey(*place) for resolution in stale.values() for places in resolution.services.values() for place in places
+        }
         in_flight = [key for key in backends if day.handshakes.get((machine.address, key), now) > now]
         findings.extend(f"{now:.2f} {machine.address} has deleted the entry of a handshake with {key}" for key in in_flight)
 

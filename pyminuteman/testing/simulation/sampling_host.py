@@ -168,7 +168,7 @@ class SamplingHost:
         for wanted in next(iter(state.services.values())):
             key = BackendKey(wanted.address, wanted.port)
             self.rows.setdefault(key, Row(key, Limit(_SAMPLES_OF_A_BACKEND))).write(wanted)
-        self.after_sync(frozenset(one.backend for one in state.exclusions if one.reason is Reason.LAGGING))
+        self.after_sync(frozenset(exclusion.backend for exclusion in state.exclusions if exclusion.reason is Reason.LAGGING))
 
 
 def _load(row: Row) -> float:

@@ -87,8 +87,8 @@ class Truth:
         if not network.blocked:
             return [healthy] if healthy else []
         reachable = {
-            one.id: frozenset(other.id for other in healthy if network.connected(one.host.index, other.host.index))
-            for one in healthy
+            process.id: frozenset(other.id for other in healthy if network.connected(process.host.index, other.host.index))
+            for process in healthy
         }
         by_id = {process.id: process for process in healthy}
         return [[by_id[node] for node in piece] for piece in pieces(by_id, reachable)]

@@ -32,17 +32,17 @@ def random_graph(nodes: int, degree: int, rng: Random) -> list[tuple[int, int]]:
     ring = [*pairwise(order), (order[-1], order[0])]
     edges = {(min(edge), max(edge)): None for edge in (ring if degree > 1 else ring[::2])}
     degrees = [0] * nodes
-    for one, other in edges:
-        degrees[one] += 1
+    for first, other in edges:
+        degrees[first] += 1
         degrees[other] += 1
     for _ in range(20):  # what is left after so many rounds has nobody left to pair with
         stubs = [node for node in range(nodes) for _ in range(degree - degrees[node])]
         rng.shuffle(stubs)
-        for one, other in zip(stubs[::2], stubs[1::2], strict=False):
-            edge = (min(one, other), max(one, other))
-            if one != other and edge not in edges:
+        for first, other in zip(stubs[::2], stubs[1::2], strict=False):
+            edge = (min(first, other), max(first, other))
+            if first != other and edge not in edges:
                 edges[edge] = None
-                degrees[one] += 1
+                degrees[first] += 1
                 degrees[other] += 1
     return list(edges)
 
@@ -78,8 +78,8 @@ def _link(world: Simulation, processes: list[Process], rng: Random) -> list[list
     """Link the processes along a random graph; return each one's neighbours."""
     neighbours: list[list[int]] = [[] for _ in processes]
     request = Neighbor(1 << 30, Priority.LOW, round(world.config.heartbeat_interval_seconds * 1000))
-    for one, other in random_graph(len(processes), world.config.active_view_size, rng):
-        for sender, receiver in ((one, other), (other, one)):
+    for node, other in random_graph(len(processes), world.config.active_view_size, rng):
+        for sender, receiver in ((node, other), (other, node)):
             neighbours[receiver].append(sender)
             world.give(processes[receiver], Received(processes[sender].boot, _peer(processes[sender]), (request,)))
     return neighbours

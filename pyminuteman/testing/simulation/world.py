@@ -211,10 +211,10 @@ class Simulation(Engine):
     def partition(self, *groups: Iterable[Host]) -> None:
         """Cut these groups off from each other, both ways."""
         numbers = [[host.index for host in group] for group in groups]
-        for one in numbers:
-            for other in numbers:
-                if one is not other:
-                    self.network.block(one, other)
+        for senders in numbers:
+            for receivers in numbers:
+                if senders is not receivers:
+                    self.network.block(senders, receivers)
         self.truth.changed("cut", ())
 
     def cut(self, sources: Iterable[Host], targets: Iterable[Host]) -> None:
