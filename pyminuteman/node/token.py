@@ -12,7 +12,6 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import reduce
 from typing import Any, Final
 
 from pyminuteman.config.description import describe
@@ -62,25 +61,35 @@ def read_token(text: str) -> Token:
     for encoded in matches:
         with suppress(ValueError, TypeError, AttributeError, RecursionError, zlib.error, MinutemanError):
             return _decode(encoded)
-    reason = (
-        "it is incomplete, damaged, or from a newer release"
-        if matches
-        else f"this is neither a token ({_PREFIX}...) nor a file with one"
-    )
+    reason = f"this is neither a token ({_PREFIX}...) nor a file with one"
+    if matches:
+        reason = "it is incomplete, damaged, or from a newer release"
     raise ConfigurationError(None, "token", f"{reason}. 'minuteman token' on any member prints it again")
 
 
 def _decode(encoded: str) -> Token:
     unpacker = zlib.decompressobj()
     keys, contacts, settings, has_docker, *_ = json.loads(unpacker.decompress(urlsafe_b64decode(encoded + "=="), _MAX_BYTES))
-    if not (unpacker.eof and keys and contacts and all(map(_SHARED.fullmatch, settings.keys()))):
-        raise ValueError
+    if not unpacker.eof:
+        raise ValueError("it is cut short, or too large")
+    if not keys or not contacts:
+        raise ValueError("it needs a key and a contact")
+    if not all(map(_SHARED.fullmatch, settings.keys())):
+        raise ValueError("it sets a key that nodes do not share")
+    read_config(_as_document(settings))  # so that no key or value can bring other lines into the file
+    return Token(tuple(map(Key.parse, keys)), tuple(map(str, contacts)), settings, bool(has_docker))
+
+
+def _as_document(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """The nested tables of a configuration file with these dotted keys. It needs no key file to be valid."""
     document: dict[str, Any] = {"cluster": {"insecure": True}}
     for key, value in settings.items():
         *sections, name = key.split(".")
-        reduce(lambda table, section: table.setdefault(section, {}), sections, document)[name] = value
-    read_config(document)  # so that no key or value can bring other lines into the file
-    return Token(tuple(map(Key.parse, keys)), tuple(map(str, contacts)), settings, bool(has_docker))
+        table = document
+        for section in sections:
+            table = table.setdefault(section, {})
+        table[name] = value
+    return document
 
 
 def shared_settings(config: Configuration) -> dict[str, Any]:
@@ -93,4 +102,7 @@ def shared_settings(config: Configuration) -> dict[str, Any]:
 
 def _flat(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
     for name, value in table.items():
-        yield from _flat(value, f"{prefix}{name}.") if isinstance(value, dict) else [(prefix + name, value)]
+        if isinstance(value, dict):
+            yield from _flat(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value

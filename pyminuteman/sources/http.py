@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from hashlib import blake2b
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit, urlunsplit
 
 import trio
@@ -60,26 +60,47 @@ class HttpSource:
         except ValueError:
             raise ConfigurationError(None, self.name, "is not a URL such as https://host/vips.json") from None
         self._base = urlunsplit((parts.scheme, parts.netloc, "", "", ""))
-        self._path = urlunsplit(("", "", parts.path or "/", parts.query, ""))
         self._options = options
-        self._interval_seconds = interval_seconds
-        self._deadline_seconds = deadline_seconds
-        self._backoff = backoff or Backoff()
-        self._random = random or Random(os.urandom(16))  # noqa: S311 - for jitter
+        self._polling = _Polling(
+            path=urlunsplit(("", "", parts.path or "/", parts.query, "")),
+            interval_seconds=interval_seconds,
+            deadline_seconds=deadline_seconds,
+            backoff=backoff or Backoff(),
+            random=random or Random(os.urandom(16)),  # noqa: S311 - for jitter
+        )
         self.status = SourceStatus(counters={"not_modified": 0, "bytes": 0})
         HttpClient(self._base, options)  # validate early
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
-        return feeding(_Poller(self).run)
+        return feeding(_Poller(self, self._polling).run)
 
     def conversation(self) -> HttpClient:
         """Create a client, reloading the TLS files."""
         return HttpClient(self._base, self._options)
 
 
+class _Polling(NamedTuple):
+    """What to ask for, and how often."""
+
+    path: str
+    interval_seconds: float
+    deadline_seconds: float
+    backoff: Backoff
+    random: Random
+
+    @property
+    def tag_seconds(self) -> float:
+        """For how long an ETag is trusted."""
+        return min(_TAG_INTERVALS * self.interval_seconds, _DOWNLOAD_SECONDS - self.interval_seconds)
+
+
 class _Poller:
-    def __init__(self, source: HttpSource) -> None:
+    """One reader of a source, with its connection and the last document."""
+
+    def __init__(self, source: HttpSource, polling: _Polling) -> None:
         self._source = source
+        self._polling = polling
+        self._connection = AsyncExitStack()
         self._client: HttpClient | None = None
         self._tag = ""
         self._tag_expires_at = 0.0
@@ -87,69 +108,77 @@ class _Poller:
         self._last: SourceState | None = None
 
     async def run(self, latest: LatestState) -> None:
-        source = self._source
+        polling = self._polling
         try:
             await poll(
                 self._fetch,
                 latest,
-                source.status,
-                interval_seconds=source._interval_seconds,  # noqa: SLF001 - of this module
-                backoff=source._backoff,  # noqa: SLF001
-                random=source._random,  # noqa: SLF001
+                self._source.status,
+                interval_seconds=polling.interval_seconds,
+                backoff=polling.backoff,
+                random=polling.random,
             )
         finally:
             await self._disconnect()
 
     async def _fetch(self) -> SourceState | None:
-        source = self._source
-        seconds = source._deadline_seconds  # noqa: SLF001
+        """The document's state; None if the server says that it has not changed."""
+        seconds = self._polling.deadline_seconds
         try:
             with trio.fail_after(seconds):
-                return await self._get()
+                return await self._read()
         except trio.TooSlowError:
             await self._disconnect()
-            raise SourceError(f"{source.name}: no complete answer within {seconds:g} seconds") from None
+            raise SourceError(f"{self._source.name}: no complete answer within {seconds:g} seconds") from None
         except MinutemanError:
             await self._disconnect()
             raise
 
+    async def _connect(self) -> HttpClient:
+        if self._client is None:
+            self._client = await self._connection.enter_async_context(self._source.conversation())
+        return self._client
+
     async def _disconnect(self) -> None:
         """Close the client, so that the next attempt reconnects and reloads its certificates."""
-        if self._client is not None:
-            client, self._client = self._client, None
-            await client.__aexit__(None, None, None)
+        self._client = None
+        await self._connection.aclose()
 
-    async def _get(self) -> SourceState | None:
-        source = self._source
-        if self._client is None:
-            self._client = await source.conversation().__aenter__()
-        if trio.current_time() >= self._tag_expires_at:
-            self._tag = ""
-        headers = {"accept": "application/json"} | ({"if-none-match": self._tag} if self._tag else {})
-        try:
-            async with self._client.stream("GET", source._path, headers=headers) as response:  # noqa: SLF001
-                body = await response.read(DOCUMENT_MAX_BYTES)
-                tag = response.headers.get("etag", "")
-        except HttpError as error:
-            if error.status == _NOT_MODIFIED and self._tag:
-                source.status.counters["not_modified"] += 1
-                return None
-            if error.location:
-                moved = without_secrets(error.location)
-                raise SourceError(
-                    f"{error} (it has moved to {moved}: redirects are not followed, so configure that URL)"
-                ) from None
-            raise
-        source.status.counters["bytes"] += len(body)
+    async def _read(self) -> SourceState | None:
+        counters = self._source.status.counters
+        download = await self._download()
+        if download is None:
+            counters["not_modified"] += 1
+            return None
+        body, tag = download
+        counters["bytes"] += len(body)
         digest = (await trio.to_thread.run_sync(blake2b, body)).digest()
         if digest != self._digest:
             previous = self._last.vips if self._last else ()
-            self._last = await trio.to_thread.run_sync(read_json, body, source.name, previous, abandon_on_cancel=True)
+            self._last = await trio.to_thread.run_sync(read_json, body, self._source.name, previous, abandon_on_cancel=True)
             self._digest = digest
-        interval = source._interval_seconds  # noqa: SLF001
-        self._tag_expires_at = trio.current_time() + min(_TAG_INTERVALS * interval, _DOWNLOAD_SECONDS - interval)
+        self._tag_expires_at = trio.current_time() + self._polling.tag_seconds
         self._tag = tag if tag.isascii() and tag.isprintable() else ""  # others cannot be sent
         return self._last
+
+    async def _download(self) -> tuple[bytes, str] | None:
+        """The document and its ETag; None if it still has the last one."""
+        client = await self._connect()
+        if trio.current_time() >= self._tag_expires_at:
+            self._tag = ""
+        headers = {"accept": "application/json"}
+        if self._tag:
+            headers["if-none-match"] = self._tag
+        try:
+            async with client.stream("GET", self._polling.path, headers=headers) as response:
+                return await response.read(DOCUMENT_MAX_BYTES), response.headers.get("etag", "")
+        except HttpError as error:
+            if error.status == _NOT_MODIFIED and self._tag:
+                return None
+            if error.location:
+                advice = f"it has moved to {without_secrets(error.location)}: redirects are not followed, so configure that URL"
+                raise SourceError(f"{error} ({advice})") from None
+            raise
 
 
 def from_spec(spec: SourceSpec) -> HttpSource:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.api.problems.wording import Found
 from pyminuteman.controller.status.snapshot import Observation, RunnerStatus
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import BackendKey, VIPKey
 
 
 def of_kept_claims(observation: Observation) -> Found:
@@ -19,10 +20,11 @@ def of_kept_claims(observation: Observation) -> Found:
             continue
         described = set() if runner.state is None else {vip.key for vip in runner.state.vips}
         claims = [claim for claim in observation.judgement.accepted if claim.source == runner.name]
-        elsewhere = {(claim.vip.key, one.key) for claim in claims if claim.node != me for one in claim.vip.backends}
-        hosts = observation.nodes_by_address()
+        checked = _listed_by(claim for claim in claims if claim.node != me)
+        members = observation.nodes_by_address()  # each runs the default check of its own backends
         kept = [claim for claim in claims if claim.node == me and claim.vip.key not in described]
-        if stopped := [str(claim.vip.key) for claim in kept if _is_unchecked(claim, elsewhere, hosts)]:
+        stopped = [str(claim.vip.key) for claim in kept if _lacks_results(claim, checked, checking_hosts=members)]
+        if stopped:
             text = (
                 f"the health checks of {abbreviate(sorted(stopped))} have stopped, because the source {runner.name} has not "
                 f"described that since this node started. {_remedy(runner)}"
@@ -35,8 +37,9 @@ def of_store_outage(observation: Observation) -> Found:
     if observation.store.engine != "etcd" or not observation.store.problem:
         return
     claims, me = observation.judgement.accepted, str(observation.me.id)
-    own = {(claim.vip.key, backend.key) for claim in claims if claim.node == me for backend in claim.vip.backends}
-    if frozen := {str(claim.vip.key) for claim in claims if _is_unchecked(claim, own, ())}:
+    checked = _listed_by(claim for claim in claims if claim.node == me)  # no other node's results arrive
+    frozen = {str(claim.vip.key) for claim in claims if _lacks_results(claim, checked)}
+    if frozen:
         text = (
             f"results of the health checks of {abbreviate(sorted(frozen))} are not arriving while etcd fails, so the last ones "
             "stay in effect. A node that defines a VIP makes its check itself meanwhile"
@@ -44,13 +47,21 @@ def of_store_outage(observation: Observation) -> Found:
         yield "check", text
 
 
-def _is_unchecked(claim: Claim, elsewhere: Container[object], hosts: Container[str]) -> bool:
-    backends = [one for one in claim.vip.backends if (claim.vip.key, one.key) not in elsewhere]
+def _listed_by(claims: Iterable[Claim]) -> set[tuple[VIPKey, BackendKey]]:
+    listed: set[tuple[VIPKey, BackendKey]] = set()
+    for claim in claims:
+        listed.update((claim.vip.key, backend.key) for backend in claim.vip.backends)
+    return listed
+
+
+def _lacks_results(claim: Claim, checked: Container[tuple[VIPKey, BackendKey]], *, checking_hosts: Container[str] = ()) -> bool:
+    """Whether a backend of a claim should have a check, and is neither among the ``checked`` nor on a host that checks it."""
+    others = [backend for backend in claim.vip.backends if (claim.vip.key, backend.key) not in checked]
     if claim.check_kind is not None:
-        return bool(claim.check_kind) and bool(backends)
+        return bool(claim.check_kind) and bool(others)
     if claim.vip.key.protocol is not Protocol.TCP:
         return False  # the default check says nothing about UDP
-    return any(one.agent not in hosts for one in backends)  # a member runs the default check of its own backends
+    return any(backend.agent not in checking_hosts for backend in others)
 
 
 def _remedy(runner: RunnerStatus) -> str:
