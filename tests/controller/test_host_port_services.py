@@ -33,14 +33,14 @@ class Run:
 
     def __init__(self, kernel: FakeKernel, ledger: Path | None = None, *, is_host: bool = True) -> None:
         options = ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0, max_loss_percent=10)
-        self.programmer = KernelSync(Ledger(ledger), options, has_host_ports=is_host)
-        self.table = IPVSTable(scope=self.programmer.scope, drain=self.programmer.drain_policy, backend=kernel)
+        self.kernel_sync = KernelSync(Ledger(ledger), options, has_host_ports=is_host)
+        self.table = IPVSTable(scope=self.kernel_sync.scope, drain=self.kernel_sync.drain_policy, backend=kernel)
         self.desired = DesiredTable()
         self.desired.put(WEB, [Claim(VIP(WEB, BACKENDS))])
         self.desired.set_host_ports({PORT: WEB})
 
     def sync(self, intentions: Intentions = NO_INTENTIONS) -> SyncResult:
-        return self.programmer.carry_out(
+        return self.kernel_sync.carry_out(
             self.table, self.desired.refresh(lambda _: Reach.UP), audit=False, now=0, intentions=intentions
         )
 
@@ -122,19 +122,23 @@ def test_the_service_of_another_program_is_left_alone() -> None:
 def test_the_end_of_a_drain_is_no_loss_even_if_no_backend_is_left() -> None:
     run = Run(FakeKernel())
     run.desired.put(WEB, [Claim(VIP(WEB, [Backend("10.0.1.1", 8080, 0)]))])
-    for are_drained in True, False:
-        run.desired.set_host_ports({PORT: WEB}, are_drained=are_drained)
-        assert run.sync().losses.held is None
-        assert [row.port for row in run.table[PORT] if row.weight] == [PORT.port] * are_drained
+
+    run.desired.set_host_ports({PORT: WEB}, are_drained=True)
+    assert run.sync().losses.held is None
+    assert [row.port for row in run.table[PORT] if row.weight] == [PORT.port], "the host itself refuses new clients"
+
+    run.desired.set_host_ports({PORT: WEB}, are_drained=False)
+    assert run.sync().losses.held is None
+    assert [row.port for row in run.table[PORT] if row.weight] == []
 
 
 def test_a_drained_udp_port_keeps_its_backends_without_a_weight() -> None:
     run, dns, port = Run(FakeKernel()), VIPKey.parse("udp://dns@docker:53"), ServiceKey.udp("10.0.0.1", 53)
     run.desired.put(dns, [Claim(VIP(dns, BACKENDS))])
-    for are_drained in False, True, False:
+    for are_drained, weight in (False, 1), (True, 0), (False, 1):
         run.desired.set_host_ports({port: dns}, are_drained=are_drained)
         run.sync()
-        assert [row.weight for row in run.table[port]] == [int(not are_drained)] * len(BACKENDS)
+        assert [row.weight for row in run.table[port]] == [weight] * len(BACKENDS)
 
 
 @pytest.mark.parametrize(
@@ -144,7 +148,7 @@ def test_the_service_of_a_former_floating_address_goes_like_a_closed_port(tmp_pa
     kernel, vip = FakeKernel(), VIP.tcp("192.0.2.10", 80, BACKENDS)
     for options in ({"floating": ("192.0.2.10",)}, change):
         run = Run(kernel, tmp_path / "ledger.json")
-        run.programmer.options = replace(run.programmer.options, drain_seconds=60, **options)
+        run.kernel_sync.options = replace(run.kernel_sync.options, drain_seconds=60, **options)
         run.desired.put(vip.key, [Claim(vip)])
         assert run.sync().losses.held is None
     assert (ServiceKey.tcp("192.0.2.10", 80).packed in kernel.services) == stays
@@ -152,10 +156,11 @@ def test_the_service_of_a_former_floating_address_goes_like_a_closed_port(tmp_pa
 
 def test_a_service_that_keepalived_may_have_taken_over_stays_for_good(tmp_path, monkeypatch, caplog):
     kernel, vip = FakeKernel(), VIP.tcp("192.0.2.10", 80, BACKENDS)
-    for floating, has_vrrp in ((("192.0.2.10",), False), ((), True), ((), False)):
+    ours_floats, keepalived_takes_over, keepalived_restarts = (("192.0.2.10",), False), ((), True), ((), False)
+    for floating, has_vrrp in ours_floats, keepalived_takes_over, keepalived_restarts:
         monkeypatch.setattr("pyminuteman.controller.kernel.sync.runs_vrrp", lambda answer=has_vrrp: answer)
         run = Run(kernel, tmp_path / "ledger.json")
-        run.programmer.options = replace(run.programmer.options, floating=floating)
+        run.kernel_sync.options = replace(run.kernel_sync.options, floating=floating)
         run.desired.put(vip.key, [Claim(vip)])
         run.sync()
         assert len(run.table.snapshot().destinations(ServiceKey.tcp("192.0.2.10", 80))) == len(BACKENDS)

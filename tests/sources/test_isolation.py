@@ -29,9 +29,9 @@ from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.policy import Policy
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.controller.virtual_cluster import POLICY, open_cluster
-from tests.sources import test_kubernetes_vips as k8s
 from tests.sources import test_marathon_state as apps
 from tests.sources.test_docker_vips import DRIVERS, EVERY, HERE, container, state_of
+from tests.support import kubernetes_objects
 from tests.support.virtual_time import on_virtual_clock
 
 # An item is the address of a VIP on port 80, the port of its backend on 10.0.0.5, and its settings as text.
@@ -112,7 +112,7 @@ def kubernetes(*items):
         objects.append({"kind": "Service", "metadata": names, "spec": {"clusterIPs": [address], "ports": [{"port": 80}]}})
         places = {"addressType": "IPv4", "ports": [{"port": port}], "endpoints": [{"addresses": ["10.0.0.5"]}]}
         objects.append({"kind": "EndpointSlice", "metadata": names, **places})
-    return k8s.of(*map(k8s.item, objects))
+    return kubernetes_objects.state_of(*map(kubernetes_objects.as_stored, objects))
 
 
 WITH_SETTINGS = [docker, consul, pushed_or_polled, etcd]
