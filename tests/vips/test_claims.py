@@ -62,6 +62,13 @@ def test_the_first_claim_wins_a_backend_conflict() -> None:
         assert str(conflict).startswith("tcp://11.0.0.1:80: backend 10.0.0.1:80: weight is 9 on n1 and 1 on n2.")
 
 
+def test_a_backend_keeps_its_host_if_one_claimant_has_not_met_that_host() -> None:
+    unassigned, assigned = Backend("10.0.0.1", 80), Backend("10.0.0.1", 80, agent="10.0.0.1")
+    for first, second in permutations([unassigned, assigned]):
+        vip, conflicts = join([claim("n1", first), claim("n2", second)])
+        assert (vip.backends, conflicts) == ((assigned,), ())
+
+
 def test_conflict_text_without_a_principal() -> None:
     claims = [Claim(VIP(WEB)), Claim(VIP(WEB, settings=VIPSettings("rr")), "file")]
     _, (conflict,) = join(claims)

@@ -94,7 +94,7 @@ class Balance:
         for host in self._world.hosts:
             machine = self._machines.by_address[host.endpoint.address]
             if not machine.is_on:
-                self._rows.pop(machine.address, None)
+                self._follow_while_off(machine)
             elif self._needs_check(machine):
                 self._check_host(host, machine)
 
@@ -122,12 +122,21 @@ class Balance:
             ]
         return self._rows[machine.address]
 
-    def _check_host(self, host: Host, machine: Machine) -> None:
-        rows, now = self._rows_of(machine), self._world.now
+    def _follow_servers(self, machine: Machine) -> list[_Row]:
+        rows = self._rows_of(machine)
         for row in rows:
             result = self._machines.connect(machine.address, row.backend)
             if result is not row.result:
-                row.result, row.since = result, now
+                row.result, row.since = result, self._world.now
+        return rows
+
+    def _follow_while_off(self, machine: Machine) -> None:
+        """Its kernel is empty. A server that returns together with it has only just recovered, as on the other machines."""
+        for row in self._follow_servers(machine):
+            row.weight, row.is_served, row.lost_at, row.is_out = None, False, inf, False
+
+    def _check_host(self, host: Host, machine: Machine) -> None:
+        rows, now = self._follow_servers(machine), self._world.now
         core = None if host.process is None else host.process.node
         begun_at = host.clock.world(core.begun_at) if isinstance(core, BalancerCore) else inf
         working = {row.vip for row in rows if row.result is Result.PASSED}
