@@ -15,7 +15,7 @@ import pytest
 from pyminuteman.extras import EXTRAS, MissingExtra, needs_extra
 from pyminuteman.sources.options import KINDS
 from tests.conftest import ROOT
-from tests.test_public_api import promised
+from tests.support.public_names import promised
 
 MODULE_OF = {"pyyaml": "yaml", "dnspython": "dns"}
 TRY_ALL = """

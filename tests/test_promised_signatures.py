@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from tests.conftest import ROOT
-from tests.test_public_api import promised
+from tests.support.public_names import promised
 
 PROMISED = {
     f"{module}.{name}": getattr(importlib.import_module(module), name) for module, names in promised().items() for name in names

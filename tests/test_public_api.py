@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import importlib
 import inspect
 import pkgutil
@@ -11,7 +10,6 @@ import re
 import subprocess
 import sys
 import tomllib
-from pathlib import Path
 from types import ModuleType
 
 import pytest
@@ -19,8 +17,8 @@ import pytest
 import pyminuteman
 import pyminuteman.ipvs
 from tests.conftest import ROOT
+from tests.support.public_names import PACKAGE, promised, reexported
 
-PACKAGE = Path(pyminuteman.__file__).parent
 DAILY = {
     "Backend",
     "VIP",
@@ -42,18 +40,6 @@ DAILY = {
     "TunnelFlags",
     "TunnelType",
 }
-
-
-def reexported(module: ModuleType) -> set[str]:
-    """Names imported in the form ``X as X``: what type checkers take for public."""
-    tree = ast.parse(Path(str(module.__file__)).read_text())
-    return {
-        alias.name
-        for node in ast.walk(tree)
-        if isinstance(node, ast.ImportFrom)
-        for alias in node.names
-        if alias.asname == alias.name
-    }
 
 
 def own_names(module: ModuleType) -> dict[str, object]:
@@ -120,15 +106,6 @@ def test_the_package_says_that_it_is_typed() -> None:
 def test_one_module_alone_imports_the_c_module() -> None:
     importers = [path.name for path in PACKAGE.rglob("*.py") if "ipvs._native import" in path.read_text()]
     assert importers == ["netlink.py"]
-
-
-def promised() -> dict[str, list[str]]:
-    """The names that the page for programs lists, by module."""
-    found: dict[str, list[str]] = {}
-    page = (ROOT / "docs/reference/library.md").read_text()
-    for module, names in re.findall(r"(?m)^\| `([\w.]+)`(?: \(in part\))? \| (.+?) \|", page):
-        found.setdefault(module, []).extend(re.findall(r"`(\w+)`", names))
-    return found
 
 
 @pytest.mark.parametrize(("name", "listed"), promised().items(), ids=promised())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import tokenize
 from pathlib import Path
 
@@ -63,6 +64,13 @@ def test_a_module_that_calls_itself_pure_touches_no_clock_thread_or_c(path: Path
 )
 def test_the_rule_finds_sockets_and_c(line: str) -> None:
     assert len(_impure_imports(line)) == 1
+
+
+def test_no_test_module_imports_another() -> None:
+    """What tests share belongs in ``tests/support``."""
+    imported = re.compile(r"^\s*(?:from|import) tests\b[\w.]*(?:\.| import )test_", re.MULTILINE)
+    modules = [*(ROOT / "tests").rglob("test_*.py"), *(ROOT / "tests/support").rglob("*.py")]
+    assert [str(path.relative_to(ROOT)) for path in modules if imported.search(path.read_text())] == []
 
 
 def test_most_decisions_are_pure() -> None:

@@ -10,7 +10,7 @@ from types import ModuleType
 
 import pytest
 
-from tests.test_public_api import PACKAGE, reexported
+from tests.support.public_names import PACKAGE, reexported
 
 LAZY = [
     ".".join(path.parent.relative_to(PACKAGE.parent).parts)

@@ -9,7 +9,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.policy import Networks, Policy, Rule
 from tests.api.double import observation
-from tests.api.test_summary import HOSTS, ONE, THREE, TWO, desired
+from tests.support.api.three_hosts import HOSTS, ONE, THREE, TWO, desired
 
 BACKEND = Backend("10.0.0.5", 80)
 CLAIM = Claim(VIP.tcp("10.200.0.1", 80, [BACKEND]), "files")

@@ -9,7 +9,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.policy import Judgement
 from tests.api.double import DEAD, ME, OTHER, WEB, observation
-from tests.api.test_problems import texts
+from tests.support.api.answers import texts
 
 
 def conflicts(listed: dict[NodeId, list[int]], source: str = "files") -> list[str]:

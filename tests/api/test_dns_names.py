@@ -15,7 +15,7 @@ from pyminuteman.cli.backends import backend_lines, filter_backends
 from pyminuteman.cli.status import status_lines
 from pyminuteman.controller.options import NamesConfig
 from tests.api.double import observation
-from tests.api.test_views import written
+from tests.support.api.answers import written
 
 SERVER = Endpoint("172.17.0.1", 53)
 

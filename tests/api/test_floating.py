@@ -12,7 +12,7 @@ from pyminuteman.api.views import status_view
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.membership import Member, MemberStatus
 from tests.api.double import CLOCK, ME, OTHER, observation, record
-from tests.api.test_summary import DRAIN, seen, summary
+from tests.support.api.three_hosts import DRAIN, seen, summary
 
 OF_A_VIP, UNUSED = "11.0.0.2", "11.0.0.77"
 PROBLEM = (("floating", "something is wrong"),)

@@ -10,30 +10,18 @@ from pyminuteman.api.targets import BadTarget, find_backend, places_of
 from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.claims.entries import HOST_NAME, ClaimTable, encode
 from pyminuteman.controller.operators.overrides import DRAIN, Override, Overrides, _packed, drain_key, read_overrides
-from pyminuteman.vips.claims import Claim, join
+from pyminuteman.vips.claims import join
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.host_names import ignored_by, parse_backend
-from pyminuteman.vips.model import VIP, Backend, BackendKey
-from pyminuteman.vips.policy import Judgement
-from pyminuteman.vips.resolution import Adjustments, Reach, Reason
-from tests.api.double import DEAD, ME, OTHER, WEB, observation
-from tests.api.test_problems import texts
+from pyminuteman.vips.model import VIP, BackendKey
+from pyminuteman.vips.resolution import Adjustments, Reason
+from tests.api.double import DEAD, ME, OTHER, WEB
+from tests.support.api.answers import texts
+from tests.support.api.named_claims import HERE, MOVED, claim, seen
 
 APP = BackendKey("app.test", 80)
-HERE, MOVED = Backend("10.0.0.7", 80, name="app.test"), Backend("10.0.0.8", 80, name="app.test")
 NAMELESS = replace(HERE, name="")
 BY_ANN = Override("ann", 1700000000.0)
-
-
-def claim(node, *backends):
-    return Claim(VIP(WEB, backends), "files", str(node))
-
-
-def seen(*claims, **more):
-    table = DesiredTable()
-    table.replace(claims)
-    desired = table.refresh(lambda _host: Reach.UP)
-    return observation(judgement=Judgement(claims), desired=desired, written=dict.fromkeys((ME, OTHER), b"files"), **more)
 
 
 @pytest.mark.parametrize(("text", "read"), [("App.Test.:80", "app.test:80"), ("[FD00::5]:80", "[fd00::5]:80")])

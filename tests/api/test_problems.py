@@ -20,11 +20,7 @@ from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPSettings
 from pyminuteman.vips.resolution import Reach
 from tests.api.double import DEAD, ME, OTHER, TWO, WEB, observation, record
-from tests.api.test_views import backends
-
-
-def texts(kind: str, seen: Observation) -> list[str]:
-    return [problem.text for problem in problems(seen) if problem.kind == kind]
+from tests.support.api.answers import backends, texts
 
 
 def claiming(*settings: VIPSettings) -> Observation:

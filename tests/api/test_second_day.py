@@ -18,11 +18,10 @@ from pyminuteman.vips.claims import Claim, join
 from pyminuteman.vips.desired import DesiredState, NameRecord
 from pyminuteman.vips.shown import shown_settings
 from tests.api.double import observation
-from tests.api.test_problems import texts
-from tests.api.test_views import backends
 from tests.controller.kernel_rig import API, WEB, vip
-from tests.controller.test_removals import say, seen_by
 from tests.controller.virtual_cluster import open_cluster
+from tests.support.api.answers import backends, texts
+from tests.support.controller.removals import say, seen_by
 from tests.support.virtual_time import on_virtual_clock, running
 
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.answers import dump_chunks
 from pyminuteman.api.problems import node_state, problems, source_state
 from pyminuteman.api.schema import Problem
 from pyminuteman.api.traffic_views import history_view, service_text, statistics_view
@@ -20,7 +18,7 @@ from pyminuteman.api.views import (
     status_view,
     topology_view,
 )
-from pyminuteman.api.vip_views import backends_view, legacy_vips_view
+from pyminuteman.api.vip_views import legacy_vips_view
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.members.clones import Clone
 from pyminuteman.controller.members.names import Names
@@ -43,18 +41,10 @@ from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Reach
 from pyminuteman.vips.state_times import VIPTimes
 from tests.api.double import CLOCK, DEAD, ME, NAMED, ONE, OTHER, THREE, TWO, WALL, WEB, Event, observation, record
+from tests.support.api.answers import backends, written
 
 MARK = Override("root", WALL - 1, "disk")
 MARKED = {"by": "root", "at": "2026-11-28T04:17:59.123Z", "reason": "disk"}
-
-
-def written(view: object) -> Any:
-    """As whoever asks reads it."""
-    return json.loads(b"".join(dump_chunks(view)))
-
-
-def backends(seen: Observation) -> Any:
-    return written(backends_view(seen))
 
 
 def members(seen: Observation) -> Any:

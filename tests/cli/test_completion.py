@@ -13,7 +13,7 @@ import pytest
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, main
 from tests.api.double import ME, record
-from tests.api.test_client import Running
+from tests.api.running import Running
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 

@@ -31,7 +31,7 @@ from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.membership import MemberStatus
 from tests.api.double import DEAD, ME, ONE, OTHER, TWO, WALL, WEB, record
-from tests.api.test_client import OK, Running, answering
+from tests.api.running import OK, Running, answering
 from tests.cli.conftest import Console
 from tests.support.tools import USER
 from tests.support.waiting import PATIENCE_SECONDS

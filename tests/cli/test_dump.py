@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tarfile
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -17,35 +16,16 @@ from pyminuteman.cli.dump import verb as dump
 from pyminuteman.cli.dump.collector import MAX_PART_BYTES, Absent, Part, PartResult, collect, limited, scrubbed
 from pyminuteman.host.doctor.diagnosis import HostCheckOptions
 from pyminuteman.ipvs import NotPermitted
-from tests.api.test_client import Running
+from tests.api.running import Running
 from tests.cli.conftest import Console
+from tests.support.cli.dumps import (
+    contents,
+    quick,  # noqa: F401 - a fixture
+)
 from tests.support.tools import needs, root
 from tests.support.waiting import PATIENCE_SECONDS
 
 DUMP = ("dump", "--timeout", f"{PATIENCE_SECONDS:g}")
-
-
-def contents(path: Path) -> tuple[dict[str, str], dict[str, Any]]:
-    """Files of the archive without their directory, and the parts of its manifest by name."""
-    with tarfile.open(path) as archive:
-        assert all(entry.isfile() and entry.mode == 0o600 for entry in archive)
-        found = {entry.name.partition("/")[2]: archive.extractfile(entry).read().decode() for entry in archive}  # type: ignore[union-attr]
-    manifest = json.loads(found["MANIFEST.json"])
-    assert set(found) - {"MANIFEST.json"} == {one["name"] for one in manifest["parts"] if one["state"] == "ok"}
-    return found, manifest | {"parts": {one["name"]: one for one in manifest["parts"]}}
-
-
-@pytest.fixture
-def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
-    """A /proc of our own, and a doctor that finds nothing: what it finds is tested elsewhere."""
-    proc = tmp_path / "proc"
-    (proc / "net").mkdir(parents=True)
-    (proc / "net/ip_vs_conn").write_text("Pro FromIP\n" + "TCP 0A000001\n" * 20)
-    (proc / "sys/net/ipv4/vs").mkdir(parents=True)
-    (proc / "sys/net/ipv4/vs/conntrack").write_text("1\n")
-    monkeypatch.setattr(dump_parts, "PROC", proc)
-    monkeypatch.setattr("pyminuteman.host.doctor.diagnosis.examine", lambda _check_options: [])
-    return proc
 
 
 @needs(root())  # only root may list the packet filter's rules
@@ -89,7 +69,7 @@ def test_dump_contains_all_parts(cli: Console, tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def asked(quick: Path, monkeypatch: pytest.MonkeyPatch) -> list[HostCheckOptions]:
+def asked(quick: Path, monkeypatch: pytest.MonkeyPatch) -> list[HostCheckOptions]:  # noqa: F811
     """What doctor is asked to look at."""
     del quick
     checked: list[HostCheckOptions] = []

@@ -14,7 +14,7 @@ from pyminuteman.membership import MemberStatus
 from pyminuteman.membership.security.key_file import save_key_file
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.node.token import Token
-from tests.api.test_client import Running
+from tests.api.running import Running
 
 
 @pytest.mark.parametrize(("closed", "code"), [(0, 0), (1, 0), (2, 1)])

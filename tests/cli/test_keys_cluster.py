@@ -20,7 +20,7 @@ from pyminuteman.membership import MemberStatus
 from pyminuteman.membership.security.key_file import load_key_entries, load_key_file, revoked_in, save_key_file
 from pyminuteman.membership.security.keys import Key
 from tests.api.double import DEAD, ME, OTHER
-from tests.api.test_client import Running
+from tests.api.running import Running
 from tests.cli.conftest import Console
 
 OLD, NEW = Key(b"a" * 32), Key(b"b" * 32)

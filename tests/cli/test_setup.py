@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
-import subprocess
-import sys
 import tomllib
 from ipaddress import IPv4Network
 from operator import attrgetter
@@ -17,11 +14,9 @@ from pyminuteman.config.load import all_remarks, load_config
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.interfaces.survey import HostAddress
 from pyminuteman.membership.security.key_file import load_key_file
-from pyminuteman.membership.security.keys import Key
 from pyminuteman.node.token import Token, read_token, shared_settings
 from tests.conftest import ROOT
-
-TOKEN = Token((Key.generate(),), ("10.0.0.1:61420",), {"cluster.name": "shop \N{SHOPPING TROLLEY}"}, has_docker=True)
+from tests.support.cli.joining import TOKEN, files_in, on_host
 
 
 @pytest.mark.parametrize(
@@ -92,22 +87,6 @@ def test_the_drop_ins_say_what_the_shipped_ones_say():
         assert settings(text) == settings((ROOT / "contrib/systemd/minuteman.service.d" / name).read_text())
     assert settings(texts.IPTABLES_LOCK) == settings((ROOT / "contrib/systemd/tmpfiles.d/minuteman-iptables.conf").read_text())
     assert texts.drop_ins(engine_group="", has_legacy_iptables=False, has_floating=False) == {}
-
-
-def on_host(directory, addresses, *words, more="true", after="true", stdin=""):
-    """Run the command in a network of its own, with an empty /run."""
-    links = [
-        f"ip link add {name} type veth peer name p{name}; ip address add {address} dev {name}; ip link set {name} up; "
-        f"ip link set p{name} up"
-        for name, address in addresses.items()
-    ]
-    command = shlex.join([sys.executable, "-m", "pyminuteman", *words, "--config", str(directory / "config.toml")])
-    script = "; ".join(["mount -t tmpfs none /run", *links, more, command, after])
-    return subprocess.run(["unshare", "-nm", "sh", "-ec", script], input=stdin, capture_output=True, text=True, check=False)
-
-
-def files_in(directory):
-    return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in directory.rglob("*") if path.is_file()}
 
 
 @pytest.mark.kernel

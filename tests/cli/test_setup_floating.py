@@ -12,7 +12,7 @@ from pyminuteman.config.document import read_config
 from pyminuteman.config.load import all_remarks, load_config
 from pyminuteman.host.floating.leases import DeviceAddress
 from pyminuteman.node.token import Token, read_token, shared_settings
-from tests.cli.test_setup import TOKEN, files_in, on_host
+from tests.support.cli.joining import TOKEN, files_in, on_host
 
 FLOATING = ("10.0.0.100", "fd00::100")
 

@@ -12,7 +12,8 @@ from pyminuteman.cli.application import Application
 from pyminuteman.cli.vips.sources import SourceSet
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.sources.document import parse_document
-from tests.support.waiting import PATIENCE_SECONDS, until_async
+from tests.support.cli.vip_files import OLD, Vips
+from tests.support.waiting import until_async
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "vips.d"
 WEB = """
@@ -33,25 +34,12 @@ WEB_RULES = [
     "-a -t 11.0.0.1:80 -r 10.0.0.6:8080 -m -w 1",
 ]
 NAMED = '[[vip]]\nname = "/web"\nport = 80\n[[vip.backend]]\naddress = "10.0.0.5"\n[[vip.backend]]\naddress = "fd00::5"\n'
-OLD = "-A -t 11.0.0.9:80 -s rr\n-a -t 11.0.0.9:80 -r 10.0.0.9:80 -m -w 1\n"
 OLD_RULES = OLD.splitlines()
 NOTHING = "# none\n"
 MAPPED = (
     '[[vip]]\nlisten = "tcp://11.0.0.1:80"\n[[vip.backend]]\naddress = "10.0.0.5"\nagent = "10.0.0.5"\n'
     'local = "172.17.0.2:80"\n'
 )
-
-
-class Vips:
-    """The verbs on files in a directory of the test's."""
-
-    def __init__(self, cli: Any) -> None:
-        self.cli = cli
-
-    def __call__(self, verb: str, *words: str, expect: int = 0, **files: str) -> Any:
-        sources = [f"--source=file:{self.cli.file(f'{name}.toml', text)}" for name, text in files.items()]
-        patience = () if "--timeout" in words else ("--timeout", f"{PATIENCE_SECONDS:g}")
-        return self.cli(verb, *sources, *patience, *words, group="vips", expect=expect)
 
 
 @pytest.fixture

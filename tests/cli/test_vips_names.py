@@ -8,8 +8,8 @@ import pytest
 
 from pyminuteman.cli import exit_codes
 from pyminuteman.sources import address_cache
-from tests.cli.test_vips import OLD, Vips
 from tests.sources.support import Resolver
+from tests.support.cli.vip_files import OLD, Vips
 from tests.support.waiting import until_async
 
 

@@ -10,7 +10,7 @@ from hypothesis import given
 
 from pyminuteman.ipvs import Destination, NetlinkBackend, Service, Snapshot
 from pyminuteman.testing.fake_kernel import FakeKernel
-from tests.ipvs.test_snapshot import IMPOSSIBLE
+from tests.support.ipvs.impossible_tables import IMPOSSIBLE
 from tests.support.puppet import PuppetKernel
 from tests.support.strategies import tables
 

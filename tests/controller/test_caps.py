@@ -10,8 +10,8 @@ from pyminuteman.kv import StoreLimits
 from pyminuteman.vips.model import BackendKey
 from tests.controller.fleet import complaints
 from tests.controller.kernel_rig import API, vip
-from tests.controller.test_cluster_behaviour import ANN, all_have
 from tests.controller.virtual_cluster import open_cluster
+from tests.support.controller.cluster_steps import ANN, all_have
 from tests.support.virtual_time import on_virtual_clock
 
 CROWD = [VIP.tcp("11.0.0.1", port, [Backend(f"10.0.1.{host}", 80) for host in range(1, 5)]) for port in range(1000, 1060)]

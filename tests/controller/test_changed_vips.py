@@ -24,9 +24,9 @@ from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.backends import HERE, WEB, backend, key, web
-from tests.controller.test_removals import Registry, read
-from tests.controller.test_steering import FAILS, PASSES, Watcher
 from tests.controller.virtual_cluster import open_cluster
+from tests.support.controller.removals import Registry, read
+from tests.support.controller.watcher import FAILS, PASSES, Watcher
 from tests.support.virtual_time import on_virtual_clock
 
 HOSTS = (1, 2, 21, 22, 23, 24)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from pyminuteman._util.pieces import at_once
-from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
+from pyminuteman.controller.backends.check_targets import CheckTargets
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.health.options import SourceHealthConfig
@@ -15,30 +15,9 @@ from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
-
-OWN = {"10.0.0.1"}
-
-
-def runner(name: str, *vips: VIP) -> SourceRunner:
-    made = SourceRunner(name, PushSource(), events=EventLog(), changed=lambda: None)
-    made.last = SourceState.of(vips)
-    return made
-
+from tests.support.controller.listed_sources import OWN, listed, runner, targets
 
 HEALTH = {"often": SourceHealthConfig(interval_seconds=1), "seldom": SourceHealthConfig(interval_seconds=60)}
-
-
-def listed(sources: Sources) -> list[ListedVIPs]:
-    return [
-        ListedVIPs(source.name, sources.health.get(source.name, sources.policy), source.state.vips if source.state else ())
-        for source in sources.runners
-    ]
-
-
-def targets(sources: Sources) -> CheckTargets:
-    found = CheckTargets(OWN)
-    at_once(found.follow(listed(sources)))
-    return found
 
 
 def test_local_backends_of_tcp_vips_are_checked() -> None:

@@ -21,21 +21,12 @@ from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.model import BackendKey, VIPKey
 from tests.controller.kernel_rig import API, WEB, Rig, reconciling, vip
 from tests.controller.virtual_cluster import Cluster, Node, open_cluster
+from tests.support.controller.cluster_steps import ANN, all_have
 from tests.support.forwarding import MASQUERADE, also_routed_in_ci, method_of
 from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 
 SECOND, ROW = (None, BackendKey("10.0.0.2", 80)), Destination("10.0.0.2", 80)
-ANN = {"by": "ann", "reason": ""}
-
-
-async def all_have(nodes: list[Node], weights: dict[int, int] | None, key: ServiceKey = WEB, seconds: float = 5) -> None:
-    """The deadline is in virtual time. It is short, so that no periodic task can make up for a missing wake-up."""
-    await until_async(
-        lambda: all(node.kernel.weights(key) == weights for node in nodes),
-        lambda: str([node.kernel.weights(key) for node in nodes]),
-        seconds,
-    )
 
 
 @asynccontextmanager

@@ -1,8 +1,8 @@
 """When a node leaves the publishing of a registry to others."""
 
 from pyminuteman.controller.claims.delegation import PREFIX
-from tests.controller.test_controller import Node
-from tests.controller.test_orphans import LOWER, write
+from tests.support.controller.lone_controller import Node
+from tests.support.controller.other_nodes import LOWER, write
 
 
 def test_a_node_publishes_its_own_reading_when_the_others_differ_for_too_long():

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,24 +11,11 @@ import pytest
 import trio
 
 from pyminuteman.api.problems import problems
-from pyminuteman.api.targets import find_node, find_node_to_forget
+from pyminuteman.api.targets import find_node
 from pyminuteman.kv import Assign, SharedKey
-from tests.controller.kernel_rig import WEB, vip
-from tests.controller.test_cluster_behaviour import ANN, all_have
-from tests.controller.virtual_cluster import Cluster, Node, open_cluster
+from tests.controller.virtual_cluster import Node
+from tests.support.controller.cluster_steps import ANN, all_have, forget, hosts, restarted
 from tests.support.virtual_time import on_virtual_clock
-
-
-@asynccontextmanager
-async def hosts(count: int, disks: Path) -> AsyncIterator[tuple[Cluster, list[Node]]]:
-    """The first defines a VIP, whose backend is on a host without a daemon."""
-    async with open_cluster() as cluster:
-        cluster.disks = disks
-        nodes = [await cluster.start() for _ in range(count)]
-        nodes[0].source.push([vip(WEB, 9)])
-        await all_have(nodes, {9: 1})
-        await trio.sleep(2)
-        yield cluster, nodes
 
 
 async def listed(node: Node) -> list[str]:
@@ -40,18 +25,6 @@ async def listed(node: Node) -> list[str]:
 
 async def said(node: Node) -> str:
     return "\n".join(problem.text for problem in problems(await node.status.observe()))
-
-
-async def forget(node: Node, name: str) -> None:
-    await node.commands.forget(find_node_to_forget(name, await node.status.observe()), by="ann")
-    await trio.sleep(5)
-
-
-async def restarted(cluster: Cluster, node: Node) -> Node:
-    await node.stop()
-    node = await cluster.start_again(node)
-    await trio.sleep(10)
-    return node
 
 
 @pytest.mark.parametrize("restarts", [0, 2])

@@ -12,7 +12,7 @@ from pyminuteman.controller.backends.shared_results import VIPVerdict
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
 from tests.controller.backends import REFUSED, SILENT, WEB, Host, backend, key, web
-from tests.controller.test_probes import bad, seconds_out
+from tests.support.controller.probe_results import bad, seconds_out
 from tests.support.forwarding import also_routed_in_ci
 
 STRICT = {"when_all_fail": "refuse", "cut_connections": True}

@@ -15,10 +15,9 @@ from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.kv import SharedKey
 from pyminuteman.vips.model import BackendKey
 from tests.controller.kernel_rig import WEB, vip
-from tests.controller.test_cluster_behaviour import ANN, all_have
-from tests.controller.test_departures import forget, hosts, restarted
-from tests.controller.test_owners import DRAINED, IN_USE, SECOND, SITE, TWO, has, two_hosts
 from tests.controller.virtual_cluster import Node
+from tests.support.controller.cluster_steps import ANN, all_have, forget, hosts, restarted
+from tests.support.controller.second_addresses import DRAINED, IN_USE, SECOND, SITE, TWO, has, two_hosts
 from tests.support.virtual_time import on_virtual_clock
 
 SERVER, ROW = (None, BackendKey("10.0.0.9", 80)), Destination("10.0.0.9", 80)

@@ -11,32 +11,16 @@ from pyminuteman.controller.backends.shared_results import BAD, GOOD, UNHEALTHY,
 from pyminuteman.controller.backends.verdicts import Verdicts, reasons, reports
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
-from pyminuteman.kv.store import Changes, Entry
+from pyminuteman.kv.store import Changes
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from tests.support.controller.results_store import ONE, THREE, TWO, Store
 
-ONE, TWO, THREE = NodeId(b"1" * 16), NodeId(b"2" * 16), NodeId(b"3" * 16)
 ADDRESSES = {ONE: ("10.0.0.1", "fd00::1"), TWO: ("10.0.0.2",)}
 WEB, API = VIPKey.tcp("11.0.0.1", 80), VIPKey.tcp("11.0.0.2", 80)
 HERE, SIX, CONTAINER = BackendKey("10.0.0.1", 8080), BackendKey("fd00::1", 80), BackendKey("172.17.0.2", 80)
 DATABASE = BackendKey("192.0.2.1", 1)
-
-
-class Store:
-    me = ONE
-
-    def __init__(self, *said: tuple[NodeId, str], value: bytes = b"refused") -> None:
-        self.said = [Entry(key, owner, value) for owner, key in said]
-
-    def entries(self, prefix: str = "") -> list[Entry]:
-        return [entry for entry in self.said if entry.key.startswith(prefix)]
-
-    def get(self, owner: NodeId, key: str) -> bytes | None:
-        return self.get_all(key).get(owner)
-
-    def get_all(self, key: str) -> dict[NodeId, bytes]:
-        return {entry.owner: entry.value for entry in self.said if entry.key == key}
 
 
 def at(key: BackendKey, agent: str = "") -> Backend:

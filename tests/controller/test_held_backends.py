@@ -13,8 +13,8 @@ from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.kernel_rig import WEB, Rig, vip
-from tests.controller.test_removals import FOUR, Registry, confirm, read, say
 from tests.controller.virtual_cluster import open_cluster
+from tests.support.controller.removals import FOUR, Registry, confirm, read, say
 from tests.support.virtual_time import on_virtual_clock
 
 

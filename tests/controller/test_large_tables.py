@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -21,31 +20,16 @@ from pyminuteman.vips.claims import Claim, join
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
-from tests.api.test_problems import texts
 from tests.controller.kernel_rig import API, WEB, vip
-from tests.controller.test_controller import Node
-from tests.controller.test_removals import Registry, read, say, seen_by
 from tests.controller.virtual_cluster import open_cluster
+from tests.support.api.answers import texts
+from tests.support.controller.call_counts import calls_of
+from tests.support.controller.lone_controller import Node
+from tests.support.controller.removals import Registry, read, say, seen_by
 from tests.support.virtual_time import on_virtual_clock
 
 KEY = VIPKey.tcp("11.0.0.1", 80)
 SILENT = Health(healthy=False, confirmed=True, since=0, reason="no answer", failure=Result.SILENT)
-
-
-def calls_of(work) -> int:
-    """The number of function calls, which does not depend on the machine as a time would."""
-    count = 0
-
-    def note(_frame, event, _argument):
-        nonlocal count
-        count += event == "call"
-
-    sys.setprofile(note)
-    try:
-        work()
-    finally:
-        sys.setprofile(None)
-    return count
 
 
 def backends(size, agent=""):

@@ -15,10 +15,10 @@ from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPSettings
-from tests.controller.test_controller import HERE, OTHER, OUTSIDE, THERE, WEB, Node, claimed, on
-from tests.controller.test_large_tables import calls_of
-from tests.controller.test_orphans import ALIVE, DOWN, LOWER, THIRD, THIRD_HOST, lapse, write
-from tests.controller.test_reachability import members, record
+from tests.support.controller.call_counts import calls_of
+from tests.support.controller.lone_controller import HERE, OTHER, OUTSIDE, THERE, WEB, Node, claimed, on
+from tests.support.controller.member_states import members, record
+from tests.support.controller.other_nodes import ALIVE, DOWN, LOWER, THIRD, THIRD_HOST, lapse, write
 
 ILL = on(OUTSIDE)
 CLAIMS = claimed(on(HERE), ILL)

@@ -23,7 +23,7 @@ from pyminuteman.host.namespace_directory import DIRECTORY, Look, check_namespac
 from pyminuteman.ipvs import DrainPolicy, IPVSTable, IPVSUnavailableError, Scope
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.desired import DesiredState
-from tests.controller.test_reconciler import MANAGED, WEB, state, vip
+from tests.support.controller.desired_states import MANAGED, WEB, state, vip
 from tests.support.descriptors import nothing_left_open, open_descriptors
 from tests.support.host_namespaces import Inside
 from tests.support.tools import needs, root

@@ -3,52 +3,37 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import count
 
 import pytest
 
-from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claims.absences import ABSENT, EMPTY_KEPT, ORPHAN, PREFIXES, Notice, Rank
+from pyminuteman.controller.claims.absences import ABSENT, EMPTY_KEPT, ORPHAN, Notice, Rank
 from pyminuteman.controller.claims.entries import WRITTEN, encode
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, SHUTTING_DOWN
 from pyminuteman.controller.operators import forgotten
 from pyminuteman.kv.lapses import Lapse
 from pyminuteman.kv.operations import Assign, SharedKey
-from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPSettings
 from tests.controller.backends import REFUSED, SILENT
-from tests.controller.test_controller import API, HERE, ME, OTHER, OUTSIDE, THERE, WEB, Node, claimed, on
-from tests.controller.test_reachability import members, record
-
-ALIVE, DOWN, LEFT = MemberStatus.ALIVE, MemberStatus.DOWN, MemberStatus.LEFT
-EPOCHS = count(2)
-THIRD, THIRD_HOST = NodeId(b"\3" * 16), "10.0.0.3"
-BY_HAND = {WRITTEN: b"file"}
-LOWER = [replace(record(0, f"10.0.1.{number}"), id=NodeId(bytes(15) + bytes([number]))) for number in (1, 2, 3)]
-
-
-def write(node: Node, owner: NodeId, entries) -> None:
-    """Replace another node's entries."""
-    node.replica.owners.begin(owner, next(EPOCHS), list(entries.items()))
-    node.update()
-
-
-def lapse(node: Node, owner: NodeId = OTHER, **changed) -> None:
-    """End another node's lease."""
-    node.replica.lapses.add(node.replica._last_of(owner)._replace(**changed), 0.0)
-    node.replica.owners.lapse(owner)
-    node.update()
-
-
-def copy_of(claims, rank: Rank | None, owner: NodeId = OTHER) -> dict[str, bytes]:
-    """What a node publishes of an absent one. Without a rank, it is a node of 0.2.0."""
-    copies = {f"{ORPHAN}{owner}/{key}": value for key, value in claims.items()}
-    return copies if rank is None else copies | {ABSENT: b"", f"{ABSENT}{owner}": Notice(rank, 1, ("file",)).encode()}
+from tests.support.controller.lone_controller import API, HERE, ME, OTHER, OUTSIDE, THERE, WEB, Node, claimed, on
+from tests.support.controller.member_states import members, record
+from tests.support.controller.other_nodes import (
+    ALIVE,
+    BY_HAND,
+    DOWN,
+    LEFT,
+    LOWER,
+    THIRD,
+    THIRD_HOST,
+    copy_of,
+    lapse,
+    publish,
+    write,
+)
 
 
 def bereft(*backends, status: MemberStatus = DOWN, answers=None, more=None) -> Node:
@@ -64,12 +49,6 @@ def bereft(*backends, status: MemberStatus = DOWN, answers=None, more=None) -> N
     else:
         lapse(node)
     return node
-
-
-def publish(node: Node) -> None:
-    gone = dict.fromkeys(key for key in node.replica.own() if key.startswith(PREFIXES))
-    node.replica.change_own(gone | node.controller.orphans.entries)
-    at_once(node.controller.update(Changes(own=frozenset(gone | node.controller.orphans.entries))))
 
 
 @pytest.mark.heavy

@@ -19,7 +19,7 @@ from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.backends import DAEMON_PORT, FAILED, HERE, REFUSED, SILENT, WEB, Host, backend, key, steer, web
-from tests.controller.test_steering import HTTP, PASSES, Watcher
+from tests.support.controller.watcher import HTTP, PASSES, Watcher
 from tests.support.forwarding import MASQUERADE, also_routed_in_ci
 
 LOCAL = Backend(HERE, 80, agent=HERE)

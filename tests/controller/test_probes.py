@@ -31,6 +31,7 @@ from tests.controller.backends import (
     key,
     web,
 )
+from tests.support.controller.probe_results import bad, seconds_out
 from tests.support.forwarding import MASQUERADE, also_routed_in_ci
 
 ROUTED = {"forward": ForwardingMethod.ROUTE}
@@ -38,10 +39,6 @@ ROUTED = {"forward": ForwardingMethod.ROUTE}
 
 def good(since: float = 0.0) -> Health:
     return Health(healthy=True, confirmed=True, since=since, has_passed=True)
-
-
-def bad(failure, *, has_passed: bool = False) -> Health:
-    return Health(healthy=False, confirmed=True, since=100.0, failure=failure, has_passed=has_passed)
 
 
 # Clients' connections
@@ -150,16 +147,6 @@ def test_the_result_of_a_backend_that_has_gone_is_ignored() -> None:
     host.claim(web(3))
     host.run(5)
     assert len(host.probed) == 1
-
-
-def seconds_out(host: Host) -> float:
-    host.fails(REFUSED, 1)
-    began = host.now
-    host.run(0.2)
-    host.answers.clear()
-    while host.out():
-        host.run(0.1)
-    return host.now - began
 
 
 @also_routed_in_ci

@@ -22,38 +22,8 @@ from pyminuteman.vips.model import VIP, VIPKey, VIPName
 from pyminuteman.vips.policy import Policy, Rule
 from tests.controller.kernel_rig import API, WEB, Rig, vip
 from tests.controller.virtual_cluster import open_cluster
+from tests.support.controller.removals import FOUR, Registry, confirm, read, say, seen_by
 from tests.support.virtual_time import on_virtual_clock
-
-FOUR = {11: 1, 12: 1, 13: 1, 14: 1}
-
-
-class Registry:
-    """A source that is asked, and so gives no orders."""
-
-    name = "consul:"
-
-    def __init__(self) -> None:
-        inner = PushSource()
-        self.push, self.states, self.status = inner.push, inner.states, inner.status
-
-
-def read(source):
-    source.push([])
-    return source
-
-
-async def say(node, *vips) -> None:
-    node.source.push(vips)
-    await trio.sleep(5)
-
-
-async def confirm(node) -> None:
-    await node.commands.confirm("", node.rig.reconciler.status.held.identity)
-    await trio.sleep(5)
-
-
-async def seen_by(node):
-    return await node.status.observe()
 
 
 async def restart(cluster, node):

@@ -20,9 +20,9 @@ from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.backends import SILENT
-from tests.controller.test_controller import API, HERE, ME, OTHER, OUTSIDE, THERE, WEB, Node, claimed, on
-from tests.controller.test_orphans import ALIVE, BY_HAND, DOWN, THIRD, THIRD_HOST, copy_of, lapse, publish, write
-from tests.controller.test_reachability import members, record
+from tests.support.controller.lone_controller import API, HERE, ME, OTHER, OUTSIDE, THERE, WEB, Node, claimed, on
+from tests.support.controller.member_states import members, record
+from tests.support.controller.other_nodes import ALIVE, BY_HAND, DOWN, THIRD, THIRD_HOST, copy_of, lapse, publish, write
 
 OLD = claimed(on(OUTSIDE), on(THERE))
 BOTH = {OUTSIDE: 1, THERE: 1}

@@ -13,9 +13,9 @@ from pyminuteman.membership import Member, MemberStatus, open_membership
 from pyminuteman.vips.model import BackendKey
 from tests.controller.fleet import DAY, complaints, names, open_fleet
 from tests.controller.kernel_rig import API, WEB, vip
-from tests.controller.test_cluster_behaviour import ANN, all_have
-from tests.controller.test_controller import ME, OTHER, THERE, Node
-from tests.controller.test_reachability import record
+from tests.support.controller.cluster_steps import ANN, all_have
+from tests.support.controller.lone_controller import ME, OTHER, THERE, Node
+from tests.support.controller.member_states import record
 from tests.support.virtual_time import on_virtual_clock
 
 BOTH = {1: 1, 2: 1}

@@ -2,56 +2,20 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from math import inf
-
 import pytest
 import trio
 
-from pyminuteman import HealthCheck
 from pyminuteman.api.problems.checks import of_store_outage
 from pyminuteman.controller.status.reader import StatusReader
-from pyminuteman.health.checks import CheckFailed, HTTPCheck, _TurnedAway
+from pyminuteman.health.checks import HTTPCheck, _TurnedAway
 from pyminuteman.health.options import SourceHealthConfig
-from pyminuteman.kv import StoreUnavailable
-from pyminuteman.kv.trio_driver import GossipStore
 from pyminuteman.membership import MembershipConfig
 from tests.controller.kernel_rig import WEB, vip
-from tests.controller.test_cluster_behaviour import all_have
 from tests.controller.virtual_cluster import HOST, open_cluster
+from tests.support.controller.cluster_steps import all_have
+from tests.support.controller.failing_store import CHECK, World
 from tests.support.forwarding import also_with_route, method_of
 from tests.support.virtual_time import on_virtual_clock
-
-CHECK = HealthCheck("http", port=8008, path="/ready")
-
-
-class World:
-    """Gives the stores a server that can fail, and answers the checks."""
-
-    def __init__(self, monkeypatch):
-        self.problem, self.failing, self.firewalled, self.checks = "", set(), set(), Counter()
-        change_own = GossipStore.change_own
-
-        async def wait_failed(_store):
-            while not self.problem:  # noqa: ASYNC110 - on a virtual clock
-                await trio.sleep(0.5)
-
-        async def write(store, changes):
-            if self.problem:
-                raise StoreUnavailable(self.problem)
-            await change_own(store, changes)
-
-        async def answer(check):
-            host = int(check.address.rpartition(".")[2])
-            self.checks[HOST.get(), host] += 1
-            await trio.sleep(inf if host in self.firewalled - {HOST.get()} else 0)
-            if host in self.failing:
-                raise CheckFailed("answered 503")
-
-        monkeypatch.setattr(GossipStore, "wait_failed", wait_failed)
-        monkeypatch.setattr(GossipStore, "change_own", write)
-        monkeypatch.setattr(GossipStore, "problem", property(lambda _store: self.problem))
-        monkeypatch.setattr(HTTPCheck, "run", answer)
 
 
 async def misses_results(node):

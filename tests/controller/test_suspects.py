@@ -14,8 +14,8 @@ from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments
-from tests.controller.test_controller import on
-from tests.controller.test_work_of_absences import Cluster, address_of
+from tests.support.controller.lone_controller import on
+from tests.support.controller.many_hosts import Cluster, address_of
 
 KEYS = [VIPKey.tcp("11.0.0.1", 80), VIPKey.udp("11.0.0.1", 80)]
 SETTINGS = [VIPSettings(), VIPSettings(scheduler="sh"), VIPSettings(scheduler="sh", when_all_fail="refuse")]

@@ -8,7 +8,7 @@ from pyminuteman.controller.kernel.trials import Trials
 from pyminuteman.ipvs import IPVSTable, Scope
 from pyminuteman.testing.fake_kernel import FakeKernel
 from tests.controller.backends import WEB
-from tests.controller.test_laggards import FIN, warm
+from tests.support.controller.sampled_clients import FIN, warm
 
 
 class Table(IPVSTable):

@@ -9,9 +9,9 @@ from pyminuteman.controller.backends import shared_results, verdicts
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.membership.effects import MemberStatus
 from tests.controller.backends import backend, web
-from tests.controller.test_controller import HERE, OUTSIDE, THERE, Node, claimed, on
-from tests.controller.test_reachability import members, record
-from tests.controller.test_steering import Watcher
+from tests.support.controller.lone_controller import HERE, OUTSIDE, THERE, Node, claimed, on
+from tests.support.controller.member_states import members, record
+from tests.support.controller.watcher import Watcher
 
 
 @pytest.mark.parametrize("check", ["syn", ""])

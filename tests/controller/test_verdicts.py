@@ -32,12 +32,12 @@ from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from tests.controller import backends
 from tests.controller.backends import steer
-from tests.controller.test_check_targets import OWN, listed, runner, targets
-from tests.controller.test_controller import THERE, Node
-from tests.controller.test_health_reports import Store
-from tests.controller.test_node import cluster
-from tests.controller.test_reachability import ALIVE, members, record
-from tests.support.tools import tool
+from tests.support.controller.command_checks import by_file
+from tests.support.controller.listed_sources import OWN, listed, runner, targets
+from tests.support.controller.lone_controller import THERE, Node
+from tests.support.controller.loopback_cluster import cluster
+from tests.support.controller.member_states import ALIVE, members, record
+from tests.support.controller.results_store import Store
 from tests.support.waiting import until_async
 
 ME, A, B, STRANGER = (NodeId(bytes([number]) * 16) for number in range(1, 5))
@@ -343,12 +343,6 @@ def test_a_node_checks_what_the_policy_accepts_and_the_backends_own_host_does_no
 
 
 # Nodes at work
-
-
-def by_file(directory, role, **settings):
-    """Settings under which a backend passes while the file ``ROLE-ADDRESS`` exists."""
-    command = [tool("test"), "-e", f"{directory}/{role}-{{address}}"]
-    return VIPSettings(check=HealthCheck("exec", command=command, interval_seconds=0.1, timeout_seconds=30), **settings)
 
 
 @pytest.mark.trio

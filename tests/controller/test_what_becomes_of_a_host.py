@@ -18,8 +18,8 @@ from pyminuteman import HealthCheck
 from pyminuteman.controller.restart import announce_exit
 from pyminuteman.ipvs import ServiceKey
 from tests.controller.kernel_rig import API, WEB, vip
-from tests.controller.test_cluster_behaviour import ANN
 from tests.controller.virtual_cluster import Cluster, Node, open_cluster
+from tests.support.controller.cluster_steps import ANN
 from tests.support.forwarding import also_with_route, method_of
 from tests.support.virtual_time import on_virtual_clock
 

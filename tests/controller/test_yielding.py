@@ -13,9 +13,9 @@ from pyminuteman.membership import MembershipConfig
 from pyminuteman.sources.push import PushSource
 from tests.controller.fleet import complaints
 from tests.controller.kernel_rig import API, WEB, Rig, vip
-from tests.controller.test_cluster_behaviour import all_have
-from tests.controller.test_store_outages import CHECK, World
 from tests.controller.virtual_cluster import Node, open_cluster
+from tests.support.controller.cluster_steps import all_have
+from tests.support.controller.failing_store import CHECK, World
 from tests.support.virtual_time import on_virtual_clock
 
 OLD, NEW = {21: 1, 22: 1, 23: 1}, {22: 1, 23: 1}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -24,19 +24,10 @@ from pyminuteman.node.node import parts_of
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.support.daemon_log import log  # noqa: F401 - a fixture
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 WEB = VIPKey.tcp("11.0.0.1", 80)
-
-
-@pytest.fixture(autouse=True)
-def log() -> Iterator[None]:
-    """A reload sets the log of the process up."""
-    log = logging.getLogger("pyminuteman")
-    before = log.handlers[:], log.propagate, log.level
-    yield
-    log.handlers[:], log.propagate = before[:2]
-    log.setLevel(before[2])
 
 
 class Files:

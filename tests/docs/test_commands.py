@@ -14,8 +14,8 @@ import pytest
 
 from pyminuteman.cli.root import root
 from tests.conftest import ROOT
-from tests.docs.test_index import PAGES as DOCUMENTS
 from tests.support.documents import blocks
+from tests.support.pages.all_pages import PAGES as DOCUMENTS
 
 PAGES = [*DOCUMENTS, *sorted((ROOT / "examples").rglob("*.md")), *sorted((ROOT / "benchmarks").rglob("README.md"))]
 TYPED = {

@@ -12,9 +12,9 @@ from pyminuteman import __version__
 from pyminuteman.sources.document import read_document
 from pyminuteman.vips.resolution import Reason
 from tests.conftest import ROOT
+from tests.support.pages.all_pages import PAGES
 
 INDEX = ROOT / "docs/README.md"
-PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 
 

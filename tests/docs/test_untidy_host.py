@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.test_how_to import WORDS, halves
 from tests.support.documents import Step
 from tests.support.machines import Machines
+from tests.support.pages.operating import WORDS, halves
 
 pytestmark = pytest.mark.kernel(timeout=1200)
 

@@ -11,7 +11,7 @@ import pytest
 
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from tests.conftest import ROOT
-from tests.kernel.test_embedded_node import SECONDS, Hosts, ask
+from tests.support.sites.embedded_nodes import SECONDS, Hosts, ask
 
 PROGRAM = ROOT / "examples/daemon_from_parts.py"
 VIP = ("198.19.0.1", 80)

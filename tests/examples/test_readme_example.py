@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from tests.kernel.test_embedded_node import Hosts
+from tests.support.sites.embedded_nodes import Hosts
 
 ROOT = pathlib.Path(__file__).parents[2]
 README = ROOT / "README.md"

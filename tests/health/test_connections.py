@@ -27,7 +27,7 @@ from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Monitor, Target, open_monitor
 from pyminuteman.health.results import Result
 from pyminuteman.host.sysctls import write_sysctl
-from tests.health.test_scheduling import Slow, silent_port
+from tests.support.hanging_checks import Slow, silent_port
 from tests.support.host_namespaces import own_namespace
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until_async

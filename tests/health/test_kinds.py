@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import socket
-import ssl
-import subprocess
 import tomllib
-from contextlib import asynccontextmanager, contextmanager, suppress
-from datetime import UTC, datetime, timedelta
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives import serialization
 
 from pyminuteman.health.attempts import attempt
 from pyminuteman.health.hysteresis import CheckPolicy
@@ -25,6 +20,11 @@ from pyminuteman.vips.check_document import read_check
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import Backend, BackendKey
 from tests.support.host_namespaces import own_namespace
+from tests.support.tls_servers import (
+    issue,
+    running,
+    tls,  # noqa: F401 - a fixture
+)
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 from tests.support.web_server import CUT, Answer, web_server
@@ -128,33 +128,8 @@ async def test_another_port_is_asked_and_not_the_backends_own():
 # HTTPS
 
 
-def issue(name, authority=None):
-    """A key and its certificate. Without an authority, it is one."""
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
-    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-    issuer = authority[1].subject if authority else subject
-    builder = x509.CertificateBuilder(issuer, subject, key.public_key(), 1, now - timedelta(1), now + timedelta(1))
-    use = x509.SubjectAlternativeName([x509.DNSName(name)]) if authority else x509.BasicConstraints(ca=True, path_length=None)
-    return key, builder.add_extension(use, critical=False).sign(authority[0] if authority else key, hashes.SHA256())
-
-
-@pytest.fixture
-def tls(tmp_path):
-    """A server's context for ``db.test``, whose authority is in ``ca.pem``. ``asked`` has the names that clients sent."""
-    pem, authority = serialization.Encoding.PEM, issue("our authority")
-    key, certificate = issue("db.test", authority)
-    (tmp_path / "ca.pem").write_bytes(authority[1].public_bytes(pem))
-    secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    (tmp_path / "server.pem").write_bytes(secret + certificate.public_bytes(pem))
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(tmp_path / "server.pem")
-    context.asked = []
-    context.sni_callback = lambda _socket, name, _context: context.asked.append(name)
-    return context
-
-
 @pytest.mark.trio
-async def test_https_verifies_the_name_of_sni_or_else_of_host(tls, tmp_path):
+async def test_https_verifies_the_name_of_sni_or_else_of_host(tls, tmp_path):  # noqa: F811
     check = {"kind": "https", "ca_file": str(tmp_path / "ca.pem"), "expect": "fine"}
     async with web_server(Answer(body=[b"fi", b"ne"]), tls=tls) as server:
         assert await failure(check | {"host": "db.test:8443"}, server.port) == ""
@@ -166,7 +141,7 @@ async def test_https_verifies_the_name_of_sni_or_else_of_host(tls, tmp_path):
 
 
 @pytest.mark.trio
-async def test_an_unknown_authority_passes_only_without_verification(tls):
+async def test_an_unknown_authority_passes_only_without_verification(tls):  # noqa: F811
     async with web_server(Answer(), tls=tls) as server, web_server(Answer()) as plain:
         assert "certificate verify failed" in await failure({"kind": "https", "host": "db.test"}, server.port)
         assert await failure({"kind": "https", "sni": "other.test", "verify": False}, server.port) == ""
@@ -175,7 +150,7 @@ async def test_an_unknown_authority_passes_only_without_verification(tls):
 
 
 @pytest.mark.trio
-async def test_the_ca_file_is_followed_and_its_absence_is_not_the_backends_fault(tls, tmp_path):
+async def test_the_ca_file_is_followed_and_its_absence_is_not_the_backends_fault(tls, tmp_path):  # noqa: F811
     path = tmp_path / "ca.pem"
     check = {"kind": "https", "host": "db.test", "ca_file": str(path)}
     async with web_server(Answer(), tls=tls) as server:
@@ -270,15 +245,6 @@ async def test_a_command_gets_its_arguments_without_a_shell(tmp_path):
 
 
 # Servers of Debian
-
-
-@contextmanager
-def running(*command, log):
-    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
 
 
 @pytest.mark.long

@@ -15,8 +15,8 @@ from pyminuteman.health.results import Result
 from pyminuteman.health.targets import target_of
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import Backend
-from tests.health.test_kinds import running
 from tests.support.host_namespaces import own_namespace
+from tests.support.tls_servers import running
 from tests.support.tools import tool
 from tests.support.waiting import until
 

@@ -10,7 +10,11 @@ from pyminuteman.health.targets import target_of
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import Backend
-from tests.health.test_kinds import Answer, tls, web_server  # noqa: F401 - a fixture
+from tests.support.tls_servers import tls  # noqa: F401 - a fixture
+from tests.support.web_server import (
+    Answer,
+    web_server,
+)
 
 ADVICE = '; set host = "{name}" in the check to ask for db.test'
 

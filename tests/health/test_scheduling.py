@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import resource
 import socket
-from contextlib import contextmanager
-from dataclasses import dataclass, field
 from itertools import pairwise
-from math import inf
 
 import pytest
 import trio
@@ -24,22 +21,11 @@ from pyminuteman.health.targets import _AtOtherPort
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
 from tests.api.double import observation
+from tests.support.hanging_checks import Slow, silent_port
 from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 AT_ONCE = CheckPolicy(interval_seconds=0.05, timeout_seconds=PATIENCE_SECONDS, rise=1, fall=1)
-
-
-@dataclass
-class Slow:
-    address: str
-    port: int
-    seconds: float = inf
-    starts: list[float] = field(default_factory=list)
-
-    async def run(self) -> None:
-        self.starts.append(trio.current_time())
-        await trio.sleep(self.seconds)
 
 
 class Tasks(trio.abc.Instrument):
@@ -48,13 +34,6 @@ class Tasks(trio.abc.Instrument):
     def task_spawned(self, task) -> None:
         del task
         self.spawned += 1
-
-
-@contextmanager
-def silent_port():
-    """Linux drops the SYNs for a port whose queue is full."""
-    with socket.create_server(("127.0.0.1", 0), backlog=0) as server, socket.create_connection(server.getsockname()):
-        yield server
 
 
 @pytest.mark.heavy

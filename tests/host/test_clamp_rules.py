@@ -8,7 +8,7 @@ import pytest
 
 from pyminuteman.host.filter import clamp, iptables_rules
 from pyminuteman.host.filter.sets import NOTHING, Listed, Parts, Port
-from tests.host.test_iptables_rules import OTHERS, carried_out
+from tests.support.iptables_model import OTHERS, carried_out
 
 THEIRS = {"mangle": {"POSTROUTING": ["-j MARK --set-mark 1"]}}
 WEB, DNS = Port("192.0.2.10", "tcp", 80), Port("192.0.2.10", "udp", 53)

@@ -10,7 +10,7 @@ from pyminuteman.ipvs.connections import parse_connections
 from pyminuteman.ipvs.statistics import Connections
 from pyminuteman.ipvs.tracked import Tracked
 from pyminuteman.testing.fake_kernel import FakeKernel
-from tests.ipvs.test_cuts import LEAVES, STAYS, WEB, line
+from tests.support.ipvs.connection_lines import LEAVES, STAYS, WEB, line
 from tests.support.waiting import PATIENCE_SECONDS
 
 

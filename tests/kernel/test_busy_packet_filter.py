@@ -21,7 +21,7 @@ from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
-from tests.controller.test_reconciler import state
+from tests.support.controller.desired_states import state
 from tests.support.host_namespaces import Greeter, greeting
 from tests.support.kernel import ip, ipvsadm
 from tests.support.waiting import until_async

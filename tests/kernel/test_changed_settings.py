@@ -20,10 +20,10 @@ from pyminuteman.host.second_chance.listener import Listener
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import read_sysctl, settings
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service
-from tests.kernel.test_host_setup import serve, wire
 from tests.support.host_namespaces import Inside
 from tests.support.kernel import ip
 from tests.support.packet_filters import require_nftables
+from tests.support.sites.wired_hosts import serve, wire
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -9,7 +9,7 @@ import pytest
 
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.owned_namespaces import run_lines
-from tests.kernel.test_embedded_node import Hosts
+from tests.support.sites.embedded_nodes import Hosts
 
 pytestmark = pytest.mark.kernel
 

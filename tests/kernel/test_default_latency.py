@@ -7,8 +7,8 @@ import socket
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.kernel.test_daemon_cluster import Backend, announced, document, get
 from tests.support.listeners import end_listener
+from tests.support.sites.three_daemons import Backend, announced, document, get
 
 pytestmark = pytest.mark.kernel
 

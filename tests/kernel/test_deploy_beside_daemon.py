@@ -11,8 +11,8 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.conftest import ROOT
-from tests.docs.test_deploy import check_three_releases, code_of_the_page, listening
-from tests.kernel.test_embedded_node import SECONDS, SERVER, Hosts
+from tests.support.pages.deploys import check_three_releases, code_of_the_page, listening
+from tests.support.sites.embedded_nodes import SECONDS, SERVER, Hosts
 
 pytestmark = pytest.mark.kernel
 

@@ -6,101 +6,31 @@ import contextlib
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 import threading
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
-from pyminuteman import IPVSTable, Scope
-from pyminuteman.membership import Key, save_key_file
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.conftest import ROOT
-from tests.support.balanced_host import LONG_HOLD, Server
+from tests.support.sites.embedded_nodes import (
+    SECONDS,
+    SERVER,
+    Hosts,
+    ask,
+    hosts,  # noqa: F401 - a fixture
+)
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.kernel
-
-VIP = ("198.18.0.1", 80)
-SECONDS = 120
-CORE_ONLY = f"""
-import runpy, signal, sys
-signal.signal(signal.SIGINT, signal.default_int_handler)
-for name in "msgspec anyio httpx2 h11 starlette jinja2 click rich yaml dns".split():
-    sys.modules[name] = None
-{LONG_HOLD}
-del sys.argv[0]
-runpy.run_path(sys.argv[0], run_name="__main__")
-"""
-
-
-class Hosts:
-    def __init__(self, spaces: ClusterNamespaces, directory: Path, stack: contextlib.ExitStack) -> None:
-        self.spaces, self.directory, self.stack = spaces, directory, stack
-        self.key_file = directory / "cluster.key"
-        save_key_file(self.key_file, [Key.generate()])
-
-    def address(self, host):
-        return str(self.spaces.address(host))
-
-    def serve(self, host):
-        with self.spaces.inside(host):
-            server = Server(socket.create_server((self.address(host), 8080)), f"n{host}")
-        self.stack.callback(server.close)
-
-    def start(self, host, program, *words, **more):
-        """Run a program with the core dependencies only."""
-        with (self.directory / f"log{host}").open("w") as log:
-            command = [sys.executable, "-c", CORE_ONLY, str(program), *map(str, words)]
-            return self.spaces.start(host, command, stdout=log, stderr=subprocess.STDOUT, **more)
-
-    def log(self, host):
-        return (self.directory / f"log{host}").read_text()
-
-    def until(self, true):
-        def logs():
-            return "\n".join(
-                [str(self.weights(0)), *(path.read_text()[-3000:] for path in sorted(self.directory.glob("log*")))]
-            )
-
-        until(true, logs, SECONDS)
-
-    def weights(self, host):
-        with self.spaces.inside(host), IPVSTable(scope=Scope.everything()) as table:
-            return {f"{row.address}:{row.port}": row.weight for service in table for row in table[service]}
-
-    def connect(self, host, vip=VIP):
-        with self.spaces.inside(host):
-            client = socket.socket()
-        client.settimeout(30)
-        try:
-            client.connect(vip)
-        except OSError:
-            client.close()
-            raise
-        return client
-
-    def who(self, host, vip=VIP):
-        try:
-            with self.connect(host, vip) as client:
-                return ask(client)
-        except OSError as error:
-            return repr(error)
-
-
-def ask(client):
-    client.sendall(b"?")
-    return client.recv(99).decode()
 
 
 class Load(threading.Thread):
     """Opens connections to the VIP, one after the other, and counts how the attempts end."""
 
-    def __init__(self, hosts, host):
+    def __init__(self, hosts, host):  # noqa: F811
         super().__init__(daemon=True)
         self.hosts, self.host, self.attempts, self.stopping = hosts, host, Counter(), threading.Event()
 
@@ -132,13 +62,7 @@ class Load(threading.Thread):
         assert list(self.attempts) == ["connected"], self.attempts
 
 
-@pytest.fixture
-def hosts(tmp_path):
-    with ClusterNamespaces(3) as spaces, contextlib.ExitStack() as stack:
-        yield Hosts(spaces, tmp_path, stack)
-
-
-def program_of_the_page(hosts, host):
+def program_of_the_page(hosts, host):  # noqa: F811
     page = (ROOT / "docs/library.md").read_text()
     (code,) = (block for block in re.findall(r"(?ms)^```python\n(.*?)^```$", page) if "async def main(address)" in block)
     assert len([line for line in code.splitlines() if line]) <= 15
@@ -153,7 +77,7 @@ def program_of_the_page(hosts, host):
     return hosts.start(host, path, hosts.address(host))
 
 
-def test_three_hosts_lose_no_connection_when_programs_restart_or_a_host_dies(hosts):
+def test_three_hosts_lose_no_connection_when_programs_restart_or_a_host_dies(hosts):  # noqa: F811
     everything = {f"{hosts.address(host)}:8080": 1 for host in range(3)}
     for host in range(3):
         hosts.serve(host)
@@ -178,7 +102,7 @@ def test_three_hosts_lose_no_connection_when_programs_restart_or_a_host_dies(hos
     assert {hosts.who(1) for _ in range(10)} <= {"n0", "n1"}
 
 
-def test_the_readme_example_reaches_a_backend_on_its_own_host_and_after_its_end(hosts):
+def test_the_readme_example_reaches_a_backend_on_its_own_host_and_after_its_end(hosts):  # noqa: F811
     code = (
         (ROOT / "examples/balance.py").read_text().replace("10.0.0.5", hosts.address(0)).replace("10.0.0.6", hosts.address(1))
     )
@@ -204,7 +128,7 @@ with open_node(state_directory=sys.argv[1], settings={"host": {"device": "all"}}
 """
 
 
-def test_a_host_that_cannot_be_set_up_is_an_error(hosts):
+def test_a_host_that_cannot_be_set_up_is_an_error(hosts):  # noqa: F811
     (path := hosts.directory / "program.py").write_text(FAILING_SET_UP)
     assert hosts.start(0, path, hosts.directory / "state").wait(SECONDS) == 0, hosts.log(0)
     assert re.search(r"host the host is not set up for VIPs: .*all", hosts.log(0))
@@ -232,25 +156,13 @@ def test_the_thin_daemon_and_the_real_one_form_a_cluster(tmp_path):
         hosts.until(lambda: not hosts.weights(0).get(f"{hosts.address(1)}:8080"))
 
 
-SERVER = """
-import socket, sys
-with socket.create_server(("", int(sys.argv[1]))) as server:
-    while True:
-        try:
-            with server.accept()[0] as client:
-                client.recv(99) and client.sendall(sys.argv[1].encode())
-        except OSError:
-            pass
-"""
-
-
-def has_second_chance(hosts, host):
+def has_second_chance(hosts, host):  # noqa: F811
     command = ["sh", "-c", "nft list ruleset; iptables-legacy-save; iptables-nft-save"]
     rules = subprocess.run(hosts.spaces.command_inside(host, command), capture_output=True, text=True, check=False).stdout
     return "minuteman_retry" in rules or "-g MINUTEMAN-RETRY" in rules
 
 
-def test_the_orchestrator_replaces_a_killed_process_and_stops_without_a_failed_connection(hosts):
+def test_the_orchestrator_replaces_a_killed_process_and_stops_without_a_failed_connection(hosts):  # noqa: F811
     def orchestrator(host, drain_seconds):
         cluster = ["--contact", hosts.address(0), "--key-file", hosts.key_file, "--drain-seconds", drain_seconds]
         words = ["--address", hosts.address(host), "--state-directory", hosts.directory / f"state{host}", *cluster]

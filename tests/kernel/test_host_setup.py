@@ -8,7 +8,7 @@ import struct
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -28,6 +28,7 @@ from tests.conftest import ROOT
 from tests.support.host_namespaces import Greeter, Inside, greeting
 from tests.support.kernel import ip
 from tests.support.packet_filters import PACKET_FILTERS, host_with, require_nftables
+from tests.support.sites.wired_hosts import serve, wire
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -38,20 +39,6 @@ WEB, WEB6 = Service.tcp(VIP, 80, scheduler="rr"), Service.tcp(VIP6, 80, schedule
 DESIRED = {WEB: [Destination("10.5.0.2", 8080)], WEB6: [Destination("fd05::2", 8080)]}
 KEYS = [WEB.key, WEB6.key]
 SETTINGS = HostSettings(ipv6=True, forward=True)
-
-
-def wire(place: Inside, name: str, net: int) -> None:
-    """A wire to that namespace: 10.NET.0.1 and fd0NET::1 here, .2 and ::2 there.
-
-    A thread's id names its namespace as a process's does.
-    """
-    ip(f"link add {name}0 type veth peer name {name}1 netns {place.path.split('/')[4]}", f"link set {name}0 up",
-       f"addr add 10.{net}.0.1/24 dev {name}0", f"addr add fd0{net}::1/64 dev {name}0 nodad")  # fmt: skip
-    place.run(
-        partial(
-            ip, f"link set {name}1 up", f"addr add 10.{net}.0.2/24 dev {name}1", f"addr add fd0{net}::2/64 dev {name}1 nodad"
-        )
-    )
 
 
 @pytest.fixture
@@ -71,18 +58,6 @@ def client() -> Iterator[Inside]:
 def table() -> Iterator[IPVSTable]:
     with IPVSTable(scope=Scope.everything()) as made:
         yield made
-
-
-Table = Mapping[Service, list[Destination]]
-
-
-def serve(setup: HostSetup, table: IPVSTable, desired: Table, theirs: Table | None = None) -> None:
-    """As the daemon does it, beside services of others."""
-    keys = [service.key for service in desired if service not in (theirs or {})]
-    addresses = {key.address for key in keys}
-    setup.before_ipvs(addresses, keys)
-    table.converge(desired)
-    setup.after_ipvs(addresses, keys)
 
 
 @pytest.mark.parametrize("announce", ["address", "route"])

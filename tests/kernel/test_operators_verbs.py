@@ -20,9 +20,9 @@ from typing import Any
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.kernel.test_daemon_cluster import announced
 from tests.support.balanced_host import Server
 from tests.support.patience import PATIENT_DAEMONS
+from tests.support.sites.three_daemons import announced
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 

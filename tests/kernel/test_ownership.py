@@ -13,7 +13,7 @@ from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.ipvs import ApplyReport, IPVSTable, NetlinkBackend, Scope, Service, ServiceKey
-from tests.controller.test_reconciler import state, vip
+from tests.support.controller.desired_states import state, vip
 from tests.support.kernel import ipvsadm
 from tests.support.waiting import until_async
 

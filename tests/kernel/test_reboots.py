@@ -14,8 +14,8 @@ from contextlib import contextmanager
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.kernel.test_daemon_cluster import SIZE, VIP, Backend, all_have_everybody, announced, get, key, rows
 from tests.support.listeners import end_listener
+from tests.support.sites.three_daemons import SIZE, VIP, Backend, all_have_everybody, announced, get, key, rows
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.kernel(timeout=600)

@@ -16,9 +16,9 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.vips.resolution import Reason
-from tests.kernel.test_grey_failures import ROUND_ROBIN, Collector, MoodyServer, Site
 from tests.support.balanced_host import FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS
 from tests.support.forwarding import ROUTE, TUNNEL, prepare_real_server
+from tests.support.sites.grey_backends import ROUND_ROBIN, Collector, MoodyServer, Site
 from tests.support.waiting import until
 
 # The daemon decides alike for both methods, so most scenarios save time and run with only one.

@@ -11,7 +11,7 @@ import pytest
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.kernel.test_daemon_cluster import document, minuteman
+from tests.support.sites.three_daemons import document, minuteman
 
 pytestmark = pytest.mark.kernel
 

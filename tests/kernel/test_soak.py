@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.testing.pytest_kernel import require_guest
+from tests.support.sites.soak_seed import SEED, STEPS
 
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[2]
-SEED, STEPS = 1486, 100
 
 
 def test_after_repairs_and_changes_a_host_is_like_a_freshly_started_one(request: pytest.FixtureRequest, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.kernel.test_daemon_cluster import rows
+from tests.support.sites.three_daemons import rows
 from tests.support.source_packages import install_example
 
 pytestmark = pytest.mark.kernel

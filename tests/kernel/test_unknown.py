@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.kernel.test_daemon_cluster import VIP, Backend, announced, document, everybody, get, key, minuteman, rows
 from tests.support.listeners import end_listener
+from tests.support.sites.three_daemons import VIP, Backend, announced, document, everybody, get, key, minuteman, rows
 
 pytestmark = pytest.mark.kernel
 

@@ -7,7 +7,7 @@ import trio
 
 from pyminuteman.kv import Assign, SharedKey, open_store
 from pyminuteman.membership import NoContactAnswered, open_membership
-from tests.membership.test_trio_driver import CONTACT, a_cluster
+from tests.support.memory_cluster import CONTACT, a_cluster
 from tests.support.virtual_time import on_virtual_clock
 
 

@@ -4,67 +4,22 @@ from __future__ import annotations
 
 import errno
 import os
-import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
 from pyminuteman.membership import open_membership, priority
 from pyminuteman.membership.messages import Probe, ProbeReply
 from pyminuteman.membership.priority import be_realtime, reason_of, take_realtime_priority
-from pyminuteman.membership.security.keyring import Keyring
 from tests.conftest import ROOT
-from tests.membership.pulses import KEY, Setting
+from tests.membership.pulses import Setting
+from tests.support.flooded_pulse import flood, has_returned, start
 from tests.support.tools import needs, root, tool
-from tests.support.waiting import PATIENCE_SECONDS, until
-
-UDP_SEGMENT = 103  # udp(7)
-
-
-def pulse_threads() -> set[int]:
-    found = set()
-    for task in Path("/proc/self/task").iterdir():
-        try:
-            if (task / "comm").read_text() == "pulse\n":
-                found.add(int(task.name))
-        except OSError:  # it has ended
-            continue
-    return found
-
-
-def start(stack: ExitStack, *, realtime: bool = True) -> tuple[Setting, int]:
-    """A pulse and the id of its thread."""
-    before = pulse_threads()
-    setting = Setting(stack, lambda: Keyring([KEY], cluster="test"), realtime=realtime)
-    until(lambda: pulse_threads() - before, "the thread has its name")
-    (thread,) = pulse_threads() - before
-    return setting, thread
-
-
-def flood(setting: Setting, thread: int) -> None:
-    """Send forged datagrams until the thread has normal priority.
-
-    The kernel cuts one call into 64 datagrams, so the sender outruns the pulse with a small part of a core.
-    """
-    forged = Keyring([KEY], cluster="another").seal(b"noise")
-    end = time.perf_counter() + PATIENCE_SECONDS
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
-        sender.setsockopt(socket.SOL_UDP, UDP_SEGMENT, len(forged))
-        while os.sched_getscheduler(thread) != os.SCHED_OTHER:
-            assert time.perf_counter() < end, "it keeps real-time priority"
-            for _ in range(16):
-                sender.sendto(forged * 64, setting.transport.bound)
-
-
-def has_returned(setting: Setting, thread: int) -> bool:
-    setting.pulse.take()  # as the loop does
-    return os.sched_getscheduler(thread) == os.SCHED_FIFO
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -113,7 +68,8 @@ def test_priority_that_cannot_be_taken_back_is_no_longer_granted() -> None:
     program = """
 import os, resource
 from contextlib import ExitStack
-from tests.membership.test_priority import flood, has_returned, start, until
+from tests.support.flooded_pulse import flood, has_returned, start
+from tests.support.waiting import until
 
 with ExitStack() as stack:
     setting, thread = start(stack)

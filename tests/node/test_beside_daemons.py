@@ -9,8 +9,8 @@ from pyminuteman import ConfigurationError, open_node
 from pyminuteman.membership import HostNotReady, Key, save_key_file
 from pyminuteman.node.token import Token
 from pyminuteman.testing.fake_kernel import FakeKernel
-from tests.node.test_checks import minuteman
-from tests.node.test_node import BOTH, WEB, member, rows
+from tests.support.node.one_vip import BOTH, WEB, member, rows
+from tests.support.node.operating import minuteman
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio

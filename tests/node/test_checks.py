@@ -10,43 +10,26 @@ import pytest
 import trio
 
 from pyminuteman import VIP, Backend, HealthCheck, open_node
-from pyminuteman.api.application import open_api
-from pyminuteman.api.options import ApiOptions
-from pyminuteman.config.description import describe
 from pyminuteman.controller.status.reader import vip_verdicts
 from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.health_check import InvalidHealthCheck
 from pyminuteman.vips.model import VIPSettings
-from tests.cli.conftest import Console
-from tests.cli.test_dump import contents, quick  # noqa: F401 - a fixture
-from tests.controller.test_verdicts import by_file
-from tests.node.test_node import ONE, TWO, member, rows
-from tests.node.test_problems import problem
-from tests.support.host_namespaces import own_namespace
+from tests.support.cli.dumps import (
+    contents,
+    quick,  # noqa: F401 - a fixture
+)
+from tests.support.controller.command_checks import by_file
+from tests.support.node.one_vip import ONE, TWO, member, rows
+from tests.support.node.operating import (
+    minuteman,
+    nowhere,  # noqa: F401 - a fixture
+    serving,
+)
+from tests.support.node.problems import problem
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio
-
-
-@pytest.fixture(autouse=True)
-def nowhere():
-    """Checks and probes of the backends in these tests find no route."""
-    with own_namespace():
-        yield
-
-
-def serving(node, directory):
-    parts = parts_of(node)
-    return open_api(
-        replace(parts.api(), plain_config=lambda: describe(parts.configurator.config)),
-        ApiOptions(socket=directory / "api.sock"),
-    )
-
-
-async def minuteman(directory, *words, expect=0):
-    run = partial(Console(directory), *words, "--socket", str(directory / "api.sock"), expect=expect, group="")
-    return (await trio.to_thread.run_sync(run)).output
 
 
 async def test_vips_check_fails_when_the_vip_only_fails_open(tmp_path):

@@ -7,7 +7,7 @@ import trio
 
 from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.etcd_server import EtcdCluster, why_no_etcd
-from tests.node.test_operator_sources import FLAG, PUSH, WEB, accepted, daemon, refused, texts
+from tests.support.node.pushed_sources import FLAG, PUSH, WEB, accepted, daemon, refused, texts
 from tests.support.tools import missing
 from tests.support.waiting import until_async
 

@@ -9,8 +9,8 @@ import pytest
 from pyminuteman import open_node
 from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
-from tests.node.test_node import member
-from tests.node.test_problems import problem
+from tests.support.node.one_vip import member
+from tests.support.node.problems import problem
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.node.test_operator_sources import daemon, texts
 from tests.sources.support import Resolver
+from tests.support.node.pushed_sources import daemon, texts
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio

@@ -18,8 +18,8 @@ from pyminuteman.node.node import Parts, parts_of
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.document import parse_document
 from pyminuteman.testing.fake_kernel import FakeKernel
-from tests.daemon.test_reloading import log  # noqa: F401 - a fixture
-from tests.node.test_operator_sources import PUSH, accepted, daemon, texts
+from tests.support.daemon_log import log  # noqa: F401 - a fixture
+from tests.support.node.pushed_sources import PUSH, accepted, daemon, texts
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio

@@ -22,10 +22,13 @@ from pyminuteman.node.node import parts_of
 from pyminuteman.plain.fields import Invalid
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing.fake_kernel import FakeKernel
-from tests.cli.test_dump import contents, quick  # noqa: F401 - a fixture
-from tests.node.test_checks import minuteman, serving
-from tests.node.test_node import member
+from tests.support.cli.dumps import (
+    contents,
+    quick,  # noqa: F401 - a fixture
+)
 from tests.support.host_namespaces import own_namespace
+from tests.support.node.one_vip import member
+from tests.support.node.operating import minuteman, serving
 from tests.support.waiting import until_async
 
 MARKS = ("hush", "4711")

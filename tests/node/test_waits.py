@@ -6,36 +6,18 @@ import socket
 from dataclasses import replace
 
 import pytest
-import trio
 
 from pyminuteman import VIP, Destination, HealthCheck, ServiceKey, VIPSettings, open_node
-from pyminuteman.node import NoSuchThing, NotBalanced, NotDrained, NotReady
+from pyminuteman.node import NoSuchThing, NotBalanced, NotDrained
 from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.testing.owned_namespaces import run_lines
-from tests.node.test_checks import nowhere  # noqa: F401 - a fixture
-from tests.node.test_node import BOTH, ONE, TWO, WEB, member, rows
+from tests.support.node.checked_vip import FIRST, HTTP, QUICK, SECOND, times_out, web
+from tests.support.node.one_vip import BOTH, ONE, TWO, WEB, member, rows
+from tests.support.node.operating import nowhere  # noqa: F401 - a fixture
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio
-
-FIRST, SECOND = str(ONE.key), str(TWO.key)
-QUICK = {"health": {"interval_seconds": 0.05}}
-HTTP = HealthCheck("http", path="/health")
-
-
-def web(check, *backends):
-    return [VIP.tcp("198.18.0.1", 80, backends, VIPSettings(check=check))]
-
-
-async def times_out(wait, words, **target):
-    """The wait never succeeds, and sooner or later gives this reason."""
-    with trio.fail_after(60):
-        while True:
-            with pytest.raises((NotReady, NotDrained)) as caught:
-                await wait(**target, timeout_seconds=0.3)
-            if words in str(caught.value):
-                return
 
 
 @pytest.mark.parametrize("check", [None, HTTP, HealthCheck("exec", command=["/bin/false", "{address}"])])

@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import Final
 
 from tests.conftest import ROOT
-from tests.docs.test_how_to import TUTORIAL, WORDS, begin, operate
-from tests.docs.test_migration import move_from_dcos_net, move_from_keepalived
-from tests.docs.test_one_host import WITHOUT_A_DAEMON, one_host, write_file
-from tests.docs.test_one_host import WORDS as WORDS_OF_ONE_HOST
 from tests.examples.docker_story import HOSTS, OUTSIDE, RESOLVER, tell
 from tests.support.documents import Step, blocks, steps, typed
 from tests.support.machines import Machines
+from tests.support.pages.migrations import move_from_dcos_net, move_from_keepalived
+from tests.support.pages.one_host import WITHOUT_A_DAEMON, one_host, write_file
+from tests.support.pages.one_host import WORDS as WORDS_OF_ONE_HOST
+from tests.support.pages.operating import TUTORIAL, WORDS, begin, operate
 
 README: Final = ROOT / "README.md"
 TITLE: Final = "pyminuteman"

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final
 
 from tests.conftest import ROOT
-from tests.docs.test_how_to import WORDS
 from tests.support.documents import Step, steps
 from tests.support.machines import Machines
+from tests.support.pages.operating import WORDS
 
 PAGE: Final = ROOT / "docs/sources/docker.md"
 HOST: Final = "host1"

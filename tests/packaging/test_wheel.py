@@ -15,7 +15,7 @@ import pytest
 from pyminuteman import __version__
 from tests.packaging.conftest import run
 from tests.support.containment import online
-from tests.test_public_api import promised
+from tests.support.public_names import promised
 
 EXPECTED = {
     "share/man/man1/minuteman.1",

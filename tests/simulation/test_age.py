@@ -15,7 +15,7 @@ from pyminuteman.membership import remembered
 from pyminuteman.node import address_list
 from tests.controller.fleet import DAY, complaints, names, open_fleet
 from tests.controller.kernel_rig import WEB, vip
-from tests.controller.test_cluster_behaviour import ANN, all_have
+from tests.support.controller.cluster_steps import ANN, all_have
 from tests.support.virtual_time import on_virtual_clock
 
 ENDS = [(how, is_drained) for how in ("crash", "shutdown", "leave") for is_drained in (False, True)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 import trio
@@ -14,38 +13,16 @@ from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.status.snapshot import RunnerStatus
 from pyminuteman.sources.address_cache import Answer
 from pyminuteman.sources.backend_names import BackendNames
-from pyminuteman.sources.base import SourceState, SourceStatus
-from pyminuteman.sources.file import FileSource, read_text_as
+from pyminuteman.sources.base import SourceStatus
+from pyminuteman.sources.file import FileSource
 from pyminuteman.sources.name_moves import NameMoves
 from pyminuteman.vips.model import Backend, BackendKey
 from tests.api.double import observation
-from tests.controller.test_controller import SERVICE, Node, claimed
 from tests.sources.support import Resolver
+from tests.support.controller.lone_controller import SERVICE, Node, claimed
+from tests.support.sources.named_backends import ANSWERS, FAILED, WEB, addresses, state_of
 
-WEB = {"listen": "tcp://11.0.0.1:80"}
 STRICT = WEB | {"check": "tcp", "when_all_fail": "refuse"}
-FAILED = Answer(failure="Name or service not known")
-ANSWERS = {
-    "a": Answer(("10.9.0.1", "10.9.0.2", "fd00::1")),
-    "b": Answer(("10.9.0.3",)),
-    "six": Answer(("fd00::6",)),
-    "me": Answer(("127.0.1.1",)),
-    "slow": Answer(is_pending=True),
-}
-
-
-def state_of(*backends, vip=WEB, names=None, left=None, **answers):
-    other = {"listen": "udp://11.0.0.9:53"}
-    reading = read_text_as("json", json.dumps({"vip": [vip | {"backend": backends}, other]}), Path("web.json"))
-    own = ("127.0.0.1", "10.0.0.1", "10.7.0.1", "fd00::a")
-    known = ANSWERS | answers
-    return (names or BackendNames()).resolve(
-        SourceState(reading.vips), reading.named, lambda name: known.get(name, FAILED), own, left
-    )
-
-
-def addresses(state):
-    return [backend.address for backend in state.vips[0].backends]
 
 
 @pytest.mark.parametrize(

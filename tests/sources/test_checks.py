@@ -12,23 +12,15 @@ from pyminuteman.sources.keyed import KeyedVIPs
 from pyminuteman.sources.options import parse_source
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIPSettings
-from tests.sources import test_consul_services as consul
-from tests.sources import test_docker_vips as docker
 from tests.sources.support import reading, settled, write
+from tests.support.sources import consul_instances as consul
+from tests.support.sources import docker_containers as docker
+from tests.support.sources.labelled_vips import LISTEN, labelled, tagged
 from tests.support.web_server import json_answer, web_server
 
-LISTEN = "tcp://11.0.0.1:80"
 WRITTEN = {"when_all_fail": "Refuse", "cut_connections": "yes", "slow_start": "1m", "prefer": "Host"}
 SETTINGS = {"when_all_fail": "refuse", "cut_connections": True, "slow_start_seconds": 60, "prefer": "host"}
 NO_PROGRAM = "a check can name a program only in a file on the node"
-
-
-def labelled(**labels):
-    return docker.state_of(docker.container(labels=docker.VIP | {f"minuteman.{key}": text for key, text in labels.items()}))
-
-
-def tagged(**tags):
-    return consul.tagged(consul.instance(1, f"vip={LISTEN}", *(f"{key}={text}" for key, text in tags.items())))
 
 
 both = pytest.mark.parametrize("state_of", [labelled, tagged])

@@ -24,6 +24,7 @@ from pyminuteman.sources.consul.services import (
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.vips.model import Backend, VIPKey, VIPName
 from pyminuteman.vips.settings import BY_KEY
+from tests.support.sources.consul_instances import instance, tagged
 
 VIP_TAG = "minuteman.vip=tcp://11.0.0.1:80"
 
@@ -39,16 +40,6 @@ def one(row: dict[str, Any]) -> Instance:
     (instance,), problems = read_instances([row])
     assert problems == []
     return instance
-
-
-def instance(number: int, *tags: str, **changes: Any) -> Instance:
-    fields: dict[str, Any] = {"where": f"web {number}", "address": f"10.0.0.{number}", "port": 8080, "weight": 1, "agent": ""}
-    return Instance(**(fields | {"tags": frozenset(tags or ("vip=tcp://11.0.0.1:80",))} | changes))
-
-
-def tagged(*instances: Instance, service: str = "web", tags: tuple[str, ...] = ()) -> SourceState:
-    seen = {f"minuteman.{tag}" for one in instances for tag in one.tags}
-    return assemble({}, {service: seen | set(tags)}, {service: list(instances)}, with_agents=False)
 
 
 def follow(last: SourceState, *instances: Instance, tags: tuple[str, ...] = ()) -> SourceState:

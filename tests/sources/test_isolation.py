@@ -29,9 +29,9 @@ from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.policy import Policy
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.controller.virtual_cluster import POLICY, open_cluster
-from tests.sources import test_marathon_state as apps
-from tests.sources.test_docker_vips import DRIVERS, EVERY, HERE, container, state_of
-from tests.support import kubernetes_objects
+from tests.support.sources import kubernetes_objects
+from tests.support.sources import marathon_apps as apps
+from tests.support.sources.docker_containers import DRIVERS, EVERY, HERE, container, state_of
 from tests.support.virtual_time import on_virtual_clock
 
 # An item is the address of a VIP on port 80, the port of its backend on 10.0.0.5, and its settings as text.

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from pyminuteman.sources.kubernetes.service_vips import ServiceVIPs
 from tests.support.kubernetes_clusters import Json, endpoints, service
-from tests.support.kubernetes_objects import as_stored, backends_by_vip, state_after, state_of
+from tests.support.sources.kubernetes_objects import as_stored, backends_by_vip, state_after, state_of
 
 READY = {"10.244.0.5": "ready"}
 

@@ -11,7 +11,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.resolution import Reach
 from tests.support.kubernetes_clusters import Json, endpoints, service
-from tests.support.kubernetes_objects import as_stored, backends_by_vip, state_after, state_of
+from tests.support.sources.kubernetes_objects import as_stored, backends_by_vip, state_after, state_of
 
 READY = {"10.244.0.5": "ready"}
 

@@ -14,43 +14,16 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.mesos import marathon_state
 from pyminuteman.sources.mesos.marathon_state import MarathonState, status_update
-from pyminuteman.sources.mesos.tasks import Task, TaskKey, TaskMemory, TaskPhase
+from pyminuteman.sources.mesos.tasks import TaskKey, TaskMemory, TaskPhase
 from pyminuteman.sources.mesos.vips import TaskVIPs, vips_of
 from pyminuteman.vips.model import VIPKey, VIPName
+from tests.support.sources.marathon_apps import AGENT, app, definition, read, task, vips
 
-AGENT = "10.0.0.1"
 CONTAINER = "9.0.0.7"
-
-
-def task(**changes: Any) -> dict[str, Any]:
-    return {
-        "id": "web.1",
-        "appId": "/web",
-        "host": AGENT,
-        "ports": [31000, 31001],
-        "state": "TASK_RUNNING",
-        "slaveId": "S0",
-    } | changes
-
-
-def app(*tasks: dict[str, Any], **changes: Any) -> dict[str, Any]:
-    return {"id": "/web", "tasks": list(tasks or (task(),)), "labels": {}, "healthChecks": []} | changes
-
-
-def read(*apps: dict[str, Any], **options: Any) -> list[Task]:
-    return MarathonState({"apps": list(apps)}, framework="marathon", **options).tasks({})
-
-
-def vips(*apps: dict[str, Any]) -> TaskVIPs:
-    return vips_of(read(*apps))
 
 
 def told(found: TaskVIPs) -> dict[str, list[str]]:
     return {str(vip.key): [str(backend.key) for backend in vip.backends] for vip in found.vips}
-
-
-def definition(label: str = "", **changes: Any) -> dict[str, Any]:
-    return {"port": 10000, "protocol": "tcp"} | ({"labels": {"VIP_0": label}} if label else {}) | changes
 
 
 def mapping(label: str = "", **changes: Any) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from pyminuteman.sources.address_cache import Answer
 from pyminuteman.sources.file import FileSource
 from pyminuteman.sources.own_name import is_own_name, own_answer
 from tests.sources.support import Resolver
-from tests.sources.test_backend_names import WEB, addresses, state_of
+from tests.support.sources.named_backends import WEB, addresses, state_of
 
 LOCAL = {"10.0.0.1", "10.7.0.1", "172.17.0.1", "11.0.0.1", "fd00::a", "fd00::b"}
 

@@ -13,9 +13,9 @@ import trio
 from pyminuteman.vips import dns_server
 from pyminuteman.vips.dns_forwarder import Forwarder
 from pyminuteman.vips.resolv_conf import ResolverSettings, read_resolv_conf
+from tests.support.dns.forwarding import CONTAINER, ask, forwarding
+from tests.support.dns.serving import FOO, serving
 from tests.support.waiting import PATIENCE_SECONDS, until_async
-from tests.vips.test_dns_forwarding import CONTAINER, ask, forwarding
-from tests.vips.test_dns_server import FOO, serving
 
 pytestmark = pytest.mark.trio
 OUTSIDE = "www.shop.example"

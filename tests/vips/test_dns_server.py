@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import socket
 import subprocess
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 
@@ -19,36 +18,16 @@ import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.ipvs.service import Protocol
 from pyminuteman.testing.network_namespace import fresh_network_namespace
 from pyminuteman.vips.desired import NameRecord
 from pyminuteman.vips.dns import DEFAULT_ZONE, Responder
 from pyminuteman.vips.dns_server import DNSServer, ServerLimits
+from tests.support.dns.serving import FOO, HERE, SECONDS, serving
 from tests.support.tools import needs, root, tool
-from tests.support.waiting import PATIENCE_SECONDS, until, until_async
+from tests.support.waiting import until, until_async
 
-FOO = f"foo.marathon.{DEFAULT_ZONE}"
 MANY = f"_vip._tcp.many.ports.{DEFAULT_ZONE}"
-NAMES = {
-    "foo.marathon": NameRecord(("11.0.0.35", "fd01:c::35"), ((Protocol.TCP, 80),)),
-    "many.ports": NameRecord(("11.0.0.9",), tuple((Protocol.TCP, port) for port in range(1, 101))),
-}
-HERE = Endpoint("127.0.0.1", 0)
 pytestmark = pytest.mark.trio
-SECONDS = PATIENCE_SECONDS
-"""No test waits longer."""
-
-
-@asynccontextmanager
-async def serving(*endpoints: Endpoint, limits: ServerLimits | None = None) -> AsyncIterator[DNSServer]:
-    responder = Responder()
-    responder.publish(NAMES)
-    server = DNSServer(responder, endpoints or [HERE], limits)
-    with trio.fail_after(3 * SECONDS):
-        async with trio.open_nursery() as nursery:
-            assert await nursery.start(server.run) == server.endpoints
-            yield server
-            nursery.cancel_scope.cancel()
 
 
 async def connect(server: DNSServer) -> trio.SocketStream:

@@ -26,7 +26,7 @@ from pyminuteman.vips.resolution import Reach
 from pyminuteman.vips.settings import SETTINGS, require_rows
 from pyminuteman.vips.shown import shown_settings
 from tests.conftest import ROOT
-from tests.sources.test_checks import LISTEN, labelled, tagged
+from tests.support.sources.labelled_vips import LISTEN, labelled, tagged
 
 EXAMPLES = {
     # Field: its value in the model, in a file and the API, in a tag, and in the output of `minuteman vips`.

@@ -10,7 +10,7 @@ import pytest
 from pyminuteman.controller.floating.fitness import Fitness
 from pyminuteman.controller.floating.peers import Peers, Role, decode, encode
 from pyminuteman.kv.store import StoreLimits
-from tests.controller.test_reachability import ALIVE, DOWN, members, record
+from tests.support.controller.member_states import ALIVE, DOWN, members, record
 
 MAC = bytes.fromhex("020000000002")
 OTHER = record(2, "10.0.0.2")

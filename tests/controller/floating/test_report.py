@@ -11,7 +11,7 @@ from pyminuteman.controller.floating.fitness import Fitness
 from pyminuteman.controller.floating.peers import PREFIX, Peer, Role, encode
 from pyminuteman.controller.floating.report import FloatingStatus, View, of_other_lans, problems
 from pyminuteman.kv.store import Entry
-from tests.controller.test_reachability import ALIVE, DOWN, members, record
+from tests.support.controller.member_states import ALIVE, DOWN, members, record
 
 MAC = bytes.fromhex("020000000002")
 BROKEN = Fitness(broken=frozenset({"tcp://192.0.2.10:80"}))

@@ -4,11 +4,11 @@ from itertools import islice
 
 import pytest
 
-from tests.kernel.test_soak import SEED, STEPS
 from tests.soak.hosts.choices import RESTART_SETTINGS
 from tests.soak.hosts.schedule import LOSSES, HostPlanner
 from tests.soak.hosts.world import HostWorld
 from tests.soak.steps import Step
+from tests.support.sites.soak_seed import SEED, STEPS
 
 
 def rounds(seed: int, size: int = 2) -> list[list[Step]]:

@@ -1,0 +1,1 @@
+"""What the tests of the API, its views and its server share."""

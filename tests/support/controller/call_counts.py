@@ -1,0 +1,21 @@
+"""Counts function calls, which measure work on any machine alike."""
+
+from __future__ import annotations
+
+import sys
+
+
+def calls_of(work) -> int:
+    """The number of function calls, which does not depend on the machine as a time would."""
+    count = 0
+
+    def note(_frame, event, _argument):
+        nonlocal count
+        count += event == "call"
+
+    sys.setprofile(note)
+    try:
+        work()
+    finally:
+        sys.setprofile(None)
+    return count

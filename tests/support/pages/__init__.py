@@ -1,0 +1,1 @@
+"""Carries out the manual's pages as a reader would."""

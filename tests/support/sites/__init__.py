@@ -1,0 +1,1 @@
+"""Hosts, daemons and clients on a real kernel."""

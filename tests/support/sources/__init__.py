@@ -1,0 +1,1 @@
+"""Input for the sources, as their servers write it."""

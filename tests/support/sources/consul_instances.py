@@ -1,0 +1,21 @@
+"""Instances as Consul describes them, and the state that they give."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.consul.services import (
+    Instance,
+    assemble,
+)
+
+
+def instance(number: int, *tags: str, **changes: Any) -> Instance:
+    fields: dict[str, Any] = {"where": f"web {number}", "address": f"10.0.0.{number}", "port": 8080, "weight": 1, "agent": ""}
+    return Instance(**(fields | {"tags": frozenset(tags or ("vip=tcp://11.0.0.1:80",))} | changes))
+
+
+def tagged(*instances: Instance, service: str = "web", tags: tuple[str, ...] = ()) -> SourceState:
+    seen = {f"minuteman.{tag}" for one in instances for tag in one.tags}
+    return assemble({}, {service: seen | set(tags)}, {service: list(instances)}, with_agents=False)
