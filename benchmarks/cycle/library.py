@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import json
 import select
+import socket
 import subprocess
+import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from benchmarks.cycle.plan import CHANGES
 from benchmarks.cycle.program import PATIENCE_SECONDS
 from benchmarks.cycle.stage import Process, Stage, verify, worked_seconds
+from benchmarks.headline import relay
 from benchmarks.scale.backends import BALANCER
 from benchmarks.scale.daemon import boot_guest
 from benchmarks.scale.usage import connection_attempts, resident_mb
+
+_WAKE_SECONDS = 0.02
+_DISCARD_PORT = 9
 
 
 class Clocks(NamedTuple):
@@ -23,8 +31,30 @@ class Clocks(NamedTuple):
     processor: float
 
 
+@contextmanager
+def _keeping_the_guest_awake(stage: Stage) -> Iterator[None]:
+    """The guest's network driver now and then leaves a packet until the next one comes, and a dump sends no next one."""
+    ended = threading.Event()
+    with stage.hosts.inside(BALANCER):
+        waker = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+
+    def wake() -> None:
+        while not ended.wait(_WAKE_SECONDS):
+            waker.sendto(b"", (relay.GUEST, _DISCARD_PORT))
+
+    thread = threading.Thread(target=wake, name="waker")
+    with waker:
+        thread.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            thread.join()
+
+
 def measure(stage: Stage) -> None:
     kernels = boot_guest(stage.hosts, stage.stack)
+    stage.stack.enter_context(_keeping_the_guest_awake(stage))
     (stage.directory / "settings.json").write_text(json.dumps(stage.settings()))
     _write_document(stage)
     process = _start(stage, "load", attempts=0)
