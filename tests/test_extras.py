@@ -78,14 +78,14 @@ def test_all_that_needs_a_hidden_module_names_an_extra_that_has_it(hidden: str, 
     kubeconfig.write_text(json.dumps({"current-context": "a", "contexts": [context], "clusters": [cluster]}))
     places = dict.fromkeys(KINDS, "http://127.0.0.1:1/x") | dict.fromkeys(("http", "https"), "//127.0.0.1:1/x")
     places |= {"file": "/x", "ipvsadm": "/x", "push": f"unix:{tmp_path}/s", "kubernetes": str(kubeconfig)}
-    modules = [*promised(), "pyminuteman.vips.dns_server", "pyminuteman._system.http_server"]
+    modules = [*promised(), "pyminuteman.dns_server.server", "pyminuteman._system.http_server"]
     command = [sys.executable, "-c", TRY_ALL, json.dumps([hidden, modules, places])]
     said = json.loads(subprocess.run(command, capture_output=True, text=True, check=True).stdout)
     expected = {
         "pyminuteman.api.async_client": "client",
         "pyminuteman.etcd.client": "etcd",
         "pyminuteman.kv.etcd": "etcd",
-        "pyminuteman.vips.dns_server": "dns",
+        "pyminuteman.dns_server.server": "dns",
         "kubernetes": "sources",
     }
     assert {name for name, extra in expected.items() if hidden in EXTRAS[extra] and hidden != "h11"} <= said.keys()

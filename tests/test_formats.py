@@ -12,13 +12,13 @@ from pyminuteman.controller.kernel.ledger import Ledger, boot_id
 from pyminuteman.host.journal import FILE_NAME, Journal
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.kv import SharedKey
-from pyminuteman.kv.crdt import read
-from pyminuteman.kv.persistence import StoreDatabase
+from pyminuteman.kv.gossip.crdt import read
+from pyminuteman.kv.gossip.persistence import StoreDatabase
 from pyminuteman.membership import Key, Keyring, codec, load_key_file
+from pyminuteman.membership.driver.state_directory import SavedMember, StateDirectory
 from pyminuteman.membership.messages import Peer, Probe
-from pyminuteman.membership.state_directory import SavedMember, StateDirectory
-from pyminuteman.node.saved_pushes import read_push
-from pyminuteman.sources.saved_addresses import read_addresses
+from pyminuteman.node.tasks.saved_pushes import read_push
+from pyminuteman.sources.host_names.saved_addresses import read_addresses
 
 SAMPLES = Path(__file__).parent / "data/formats"
 A, B, C = (NodeId(letter * 16) for letter in (b"A", b"B", b"C"))

@@ -16,7 +16,7 @@ IMPURE = (
     "asyncio", "select", "selectors", "socket", "ssl", "subprocess", "threading", "time", "trio",
     "cffi", "ctypes", "pyminuteman._system.libc",
     "pyminuteman.health._native", "pyminuteman.health.connections", "pyminuteman.ipvs._native", "pyminuteman.ipvs.netlink",
-    "pyminuteman.membership._native", "pyminuteman.membership.pulse", "pyminuteman.membership.security.native_lane",
+    "pyminuteman.membership._native", "pyminuteman.membership.driver.pulse", "pyminuteman.membership.security.native_lane",
 )  # fmt: skip
 CONVERSIONS = {f"socket.{name}" for name in ("AF_INET", "AF_INET6", "getservbyname", "inet_aton", "inet_ntop", "inet_pton")}
 """These only convert addresses and the names of ports."""
@@ -24,6 +24,20 @@ EXCEPTIONS = {
     PACKAGE / "membership/security/keyring.py": {"pyminuteman.membership.security.native_lane.NativeLane", "threading.RLock"}
 }
 """A keyring shares its keys with the heartbeat thread, and with the threads of a program."""
+MAPPED = (
+    "api",
+    "controller/backends",
+    "controller/second_chance",
+    "dns_server",
+    "doctor",
+    "kv",
+    "membership",
+    "node",
+    "server",
+    "sources/host_names",
+    "views",
+)
+"""The folders whose docstrings, and those of their subfolders, are maps."""
 _BLANK = {tokenize.COMMENT, tokenize.NL}
 
 
@@ -64,6 +78,14 @@ def test_a_module_that_calls_itself_pure_touches_no_clock_thread_or_c(path: Path
 )
 def test_the_rule_finds_sockets_and_c(line: str) -> None:
     assert len(_impure_imports(line)) == 1
+
+
+@pytest.mark.parametrize("subject", MAPPED)
+def test_the_docstring_of_a_folder_names_all_that_it_holds(subject: str) -> None:
+    for init in (PACKAGE / subject).rglob("__init__.py"):
+        modules = [path.stem for path in init.parent.glob("[a-z]*.py")]
+        folders = [f"{path.parent.name}/" for path in init.parent.glob("*/__init__.py")]
+        assert [name for name in modules + folders if f"``{name}``" not in _docstring(init)] == [], init
 
 
 def test_no_test_module_imports_another() -> None:

@@ -43,7 +43,7 @@ COMPACT_KERNEL_SET = ("contracts/", "kernel/test_ipvsadm_parity.", "kernel/test_
 LONG = {
     "real servers": ("api/test_prometheus", "etcd/test_client", "etcd/test_mirror", "health/test_mariadb", "kv/test_etcd."),
     "Docker": ("kernel/test_docker_cluster",),
-    "a browser": ("api/web/test_browser", "api/web/test_live_page"),
+    "a browser": ("server/web/test_browser", "server/web/test_live_page"),
     "the documentation, as typed": ("docs/test_library", "docs/test_migration", "examples/"),
     "packaging": ("packaging/",),
     "other compilers, sanitizers and fuzzers": ("csrc/test_compile", "csrc/test_sanitizers", "membership/test_fuzz_wire"),
@@ -55,7 +55,7 @@ LONG = {
     "the tools that test and measure": ("benchmarks/", "soak/", "testing/"),
 }  # fmt: skip
 LENGTHY = (
-    "api/web/test_live_page.", "docs/test_compose.", "docs/test_deploy.", "docs/test_untidy_host.",
+    "server/web/test_live_page.", "docs/test_compose.", "docs/test_deploy.", "docs/test_untidy_host.",
     "examples/test_docker_example.", "kernel/test_redis_failover.", "kernel/test_registry_restarts.",
 )  # fmt: skip
 """Files whose long tests take minutes. Shorter tests in CI cover the same parts."""

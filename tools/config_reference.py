@@ -23,7 +23,7 @@ from pyminuteman.config import settings
 from pyminuteman.config.changes import takes_restart
 from pyminuteman.config.description import describe
 from pyminuteman.config.settings import SECTIONS
-from pyminuteman.plain.readers import Reader
+from pyminuteman.parsing.readers import Reader
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 REFERENCE: Final = ROOT / "docs/reference/configuration.md"

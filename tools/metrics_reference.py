@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import sys
 
-from pyminuteman.api.exposition import COUNTER, GAUGE
-from pyminuteman.api.metrics import ANSWERS, METRICS
-from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
-from pyminuteman.api.process import PROCESS
-from pyminuteman.api.traffic_metrics import BACKENDS, LATENCY, OUTCOMES, SERVICES
+from pyminuteman.server.metrics.exposition import COUNTER, GAUGE
+from pyminuteman.server.metrics.parts import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
+from pyminuteman.server.metrics.process import PROCESS
+from pyminuteman.server.metrics.table import ANSWERS, METRICS
+from pyminuteman.server.metrics.traffic import BACKENDS, LATENCY, OUTCOMES, SERVICES
 
 HEAD = """# Metrics
 

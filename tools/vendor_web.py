@@ -16,7 +16,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-VENDOR = Path(__file__).resolve().parent.parent / "pyminuteman/api/web/vendor"
+VENDOR = Path(__file__).resolve().parent.parent / "pyminuteman/server/web/vendor"
 PACKAGES = {"d3-force": "3.0.0", "d3-quadtree": "3.0.1", "d3-dispatch": "3.0.1", "d3-timer": "3.0.1"}
 ESBUILD = "0.25.12"
 EXPORTS = "forceCollide, forceLink, forceManyBody, forceSimulation, forceX, forceY"

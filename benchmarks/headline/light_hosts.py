@@ -17,7 +17,7 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import WRITTEN, encode
 from pyminuteman.kv import open_store
-from pyminuteman.node.composition import membership_of, reader_of
+from pyminuteman.node.parts.composition import membership_of, reader_of
 from pyminuteman.testing import warm_starter
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP

@@ -14,7 +14,7 @@ import msgpack
 from benchmarks.large.cluster import Cluster
 from benchmarks.large.shapes import Listing
 from benchmarks.large.waiting import sleep_until, wait_until
-from pyminuteman.controller.backends.records import DEAD_SECONDS
+from pyminuteman.controller.backends.evidence.probe_records import DEAD_SECONDS
 from pyminuteman.controller.controller import RESTARTING
 from pyminuteman.controller.operators.drain_reports import report_key
 

@@ -14,7 +14,7 @@ from benchmarks.large.network import Network
 from benchmarks.large.shapes import REAL, played_address
 from pyminuteman import __version__
 from pyminuteman.addresses import GOSSIP_PORT, Endpoint, NodeId
-from pyminuteman.kv.hashes import bucket_of
+from pyminuteman.kv.gossip.hashes import bucket_of
 from pyminuteman.membership.messages import Peer, Records
 from pyminuteman.membership.records import Record, Version
 from pyminuteman.testing.simulation.warm_start import random_graph

@@ -12,10 +12,10 @@ from benchmarks.large.daemon import ID
 from benchmarks.large.network import Network
 from benchmarks.large.waiting import PATIENCE_SECONDS, NoEffect, wait_until
 from pyminuteman.addresses import GOSSIP_PORT
-from pyminuteman.kv import codec
-from pyminuteman.kv import messages as kv
-from pyminuteman.kv.trio_driver import TOPIC
-from pyminuteman.kv.versions import Actor
+from pyminuteman.kv.gossip import codec
+from pyminuteman.kv.gossip import messages as kv
+from pyminuteman.kv.gossip.trio_driver import TOPIC
+from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.membership import messages as wire
 from pyminuteman.membership.codec import pack, unpack
 from pyminuteman.membership.security.keyring import PlainRing

@@ -10,13 +10,13 @@ from benchmarks.large.daemon import ID
 from benchmarks.large.members import Members
 from benchmarks.large.neighbours import to_store
 from benchmarks.large.waiting import wait_until
-from pyminuteman.kv import codec
-from pyminuteman.kv.entries import Log, cut
-from pyminuteman.kv.hashes import bucket_of
-from pyminuteman.kv.messages import BUCKETS, Rows
-from pyminuteman.kv.owners import OwnerTable
-from pyminuteman.kv.trio_driver import TOPIC
-from pyminuteman.kv.versions import Actor
+from pyminuteman.kv.gossip import codec
+from pyminuteman.kv.gossip.entries import Log, cut
+from pyminuteman.kv.gossip.hashes import bucket_of
+from pyminuteman.kv.gossip.messages import BUCKETS, Rows
+from pyminuteman.kv.gossip.owners import OwnerTable
+from pyminuteman.kv.gossip.trio_driver import TOPIC
+from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.membership.messages import Multicast, PacketId
 
 _PART_BYTES = 1000

@@ -23,8 +23,8 @@ from benchmarks.sources.documents import AGENT_TASKS, BACKENDS, SERVICES
 from benchmarks.sources.memory import memory_peak_mib
 from benchmarks.sources.spread import spread
 from pyminuteman.etcd.messages import read_range
-from pyminuteman.plain import text
-from pyminuteman.plain.fields import Invalid
+from pyminuteman.parsing import text
+from pyminuteman.parsing.fields import Invalid
 from pyminuteman.sources.consul.services import assemble, read_catalog, read_instances
 from pyminuteman.sources.document import read_document
 from pyminuteman.sources.ipvsadm_rules import read_rules

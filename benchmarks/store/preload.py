@@ -17,8 +17,8 @@ from typing import Any
 
 from benchmarks.store.workload import log
 from pyminuteman.addresses import NodeId
-from pyminuteman.kv.owner_liveness import Presence
-from pyminuteman.kv.owners import OwnerTable
+from pyminuteman.kv.gossip.owner_liveness import Presence
+from pyminuteman.kv.gossip.owners import OwnerTable
 from pyminuteman.testing.simulation.layered import Layered
 from pyminuteman.testing.simulation.stores import StoreCore
 

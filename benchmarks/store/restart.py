@@ -33,8 +33,8 @@ def build(path: Path, entries: int) -> int:
 
     from benchmarks.store.workload import BACKENDS, log, node_ids  # noqa: PLC0415
     from pyminuteman.addresses import NodeId  # noqa: PLC0415
-    from pyminuteman.kv.owners import OwnerTable  # noqa: PLC0415
-    from pyminuteman.kv.persistence import Batch, StoreDatabase  # noqa: PLC0415
+    from pyminuteman.kv.gossip.owners import OwnerTable  # noqa: PLC0415
+    from pyminuteman.kv.gossip.persistence import Batch, StoreDatabase  # noqa: PLC0415
 
     async def identity() -> NodeId:
         async with member(path) as membership:
@@ -86,7 +86,7 @@ async def opened(path: Path, *, costs: bool) -> dict[str, Any]:
 
     The times are seconds of a clock that on Linux all processes share.
     """
-    from pyminuteman.kv.trio_driver import open_store  # noqa: PLC0415 - see above
+    from pyminuteman.kv.gossip.trio_driver import open_store  # noqa: PLC0415 - see above
 
     async with member(path) as membership:
         before, began, cpu_before = resident(), time.perf_counter(), time.process_time()
@@ -115,10 +115,10 @@ async def opened(path: Path, *, costs: bool) -> dict[str, Any]:
 async def _costs(store: Any) -> dict[str, Any]:
     """Medians: of one change said here, and of one that is taken (microseconds); of reading everything (milliseconds)."""
     from benchmarks.store.workload import BACKENDS, key, node_ids, value  # noqa: PLC0415
-    from pyminuteman.kv.codec import decode, encode  # noqa: PLC0415
-    from pyminuteman.kv.messages import Change, LogPart  # noqa: PLC0415
-    from pyminuteman.kv.owner_liveness import Presence  # noqa: PLC0415
-    from pyminuteman.kv.versions import Actor  # noqa: PLC0415
+    from pyminuteman.kv.gossip.codec import decode, encode  # noqa: PLC0415
+    from pyminuteman.kv.gossip.messages import Change, LogPart  # noqa: PLC0415
+    from pyminuteman.kv.gossip.owner_liveness import Presence  # noqa: PLC0415
+    from pyminuteman.kv.gossip.versions import Actor  # noqa: PLC0415
 
     replica = store._replica  # noqa: SLF001 - what a user waits for is measured in its parts
     puts, takes, reads = [], [], []
@@ -156,7 +156,7 @@ async def _costs(store: Any) -> dict[str, Any]:
 def _writes(store: Any, path: Path) -> dict[str, Any]:
     """Medians: of writing one change to the database (microseconds), and how many bytes that takes."""
     from benchmarks.store.workload import key, value  # noqa: PLC0415
-    from pyminuteman.kv.persistence import Batch, StoreDatabase  # noqa: PLC0415
+    from pyminuteman.kv.gossip.persistence import Batch, StoreDatabase  # noqa: PLC0415
 
     replica = store._replica  # noqa: SLF001 - as above
     replica.owners.take_unstored()

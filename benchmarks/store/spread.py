@@ -25,8 +25,8 @@ from benchmarks.store.preload import preload  # noqa: E402
 from benchmarks.store.restart import most_resident  # noqa: E402
 from benchmarks.store.workload import BACKENDS, key, value  # noqa: E402
 from pyminuteman.addresses import Endpoint, NodeId  # noqa: E402
-from pyminuteman.kv.codec import decode  # noqa: E402
-from pyminuteman.kv.messages import Same, Summary  # noqa: E402
+from pyminuteman.kv.gossip.codec import decode  # noqa: E402
+from pyminuteman.kv.gossip.messages import Same, Summary  # noqa: E402
 from pyminuteman.membership.config import MembershipConfig  # noqa: E402
 from pyminuteman.membership.effects import Effect, Send  # noqa: E402
 from pyminuteman.membership.messages import (  # noqa: E402

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from random import Random
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.kv.entries import Log
+from pyminuteman.kv.gossip.entries import Log
 
 BACKENDS = 100
 """Entries of one node."""

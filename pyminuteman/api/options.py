@@ -14,7 +14,7 @@ from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman._util.encodings import decode
 from pyminuteman.addresses import Endpoint
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.plain.readers import check_pair, endpoint, host_name, many, path, setting, text, word
+from pyminuteman.parsing.readers import check_pair, endpoint, host_name, many, path, setting, text, word
 
 if TYPE_CHECKING:
     import ssl

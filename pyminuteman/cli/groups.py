@@ -39,7 +39,7 @@ class VerbGroup(click.Group):
 
     def suggestion(self, ctx: click.Context, args: Sequence[str]) -> str | None:
         """A correction for arguments that start with an unknown verb."""
-        from pyminuteman.plain.fields import closest  # noqa: PLC0415 - only for errors
+        from pyminuteman.parsing.fields import closest  # noqa: PLC0415 - only for errors
 
         return closest(args[0], self.list_commands(ctx))
 

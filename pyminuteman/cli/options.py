@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from pyminuteman.plain import typed
+from pyminuteman.parsing import typed
 
 Verb = TypeVar("Verb", bound=Callable[..., Any])
 

@@ -78,7 +78,7 @@ def _prepare(path: Path, overrides: dict[str, str], user: str | None) -> Callabl
     from pyminuteman.daemon.privileges import User, drop  # noqa: PLC0415
     from pyminuteman.daemon.rights import rights_of  # noqa: PLC0415
     from pyminuteman.daemon.starting import make_socket_directory  # noqa: PLC0415
-    from pyminuteman.membership.priority import allow_realtime  # noqa: PLC0415
+    from pyminuteman.membership.driver.priority import allow_realtime  # noqa: PLC0415
 
     if not is_provided_for(config, os.environ):
         return None

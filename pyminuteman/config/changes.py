@@ -19,7 +19,7 @@ from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.config import MembershipConfig, turn_seconds
-from pyminuteman.plain.fields import Invalid, place_text
+from pyminuteman.parsing.fields import Invalid, place_text
 
 _RELOADED: Final = frozenset({"source", "policy", "ipvs", "health", "log"})
 """Reloadable sections. The others need a restart: sockets, identities and cluster-wide agreement depend on them."""

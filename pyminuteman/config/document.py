@@ -14,8 +14,8 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.health.options import HealthConfig, SourceHealthConfig
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.membership.config import MembershipConfig
-from pyminuteman.plain.fields import Invalid, Place, as_table, get, tables
-from pyminuteman.plain.readers import Reader
+from pyminuteman.parsing.fields import Invalid, Place, as_table, get, tables
+from pyminuteman.parsing.readers import Reader
 from pyminuteman.vips.policy import Policy, Rule
 
 T = TypeVar("T")

@@ -18,9 +18,9 @@ from pyminuteman.config.document import read_config, scalar_keys
 from pyminuteman.config.secrets import check_files, file_remarks
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.plain.fields import Invalid, Place, closest, place_text, short
-from pyminuteman.plain.readers import Reader
-from pyminuteman.plain.text import decode, key_with_line, lines_of, parse
+from pyminuteman.parsing.fields import Invalid, Place, closest, place_text, short
+from pyminuteman.parsing.readers import Reader
+from pyminuteman.parsing.text import decode, key_with_line, lines_of, parse
 
 DEFAULT_PATH: Final = Path("/etc/minuteman/config.toml")
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration
-from pyminuteman.plain.fields import Invalid, Place, place_text
+from pyminuteman.parsing.fields import Invalid, Place, place_text
 
 _OWNER_ONLY: Final = (("cluster", "key_file"), ("api", "token_file"))
 """Owner-only files. No symbolic links, whose targets others might change."""

@@ -20,7 +20,7 @@ from pyminuteman.host.options import HostConfig
 from pyminuteman.kv.store import RANGES as LIMITS
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.membership.config import RANGES, MembershipConfig
-from pyminuteman.plain.readers import (
+from pyminuteman.parsing.readers import (
     Reader,
     address,
     check_pair,

@@ -11,8 +11,8 @@ from pyminuteman.addresses import IPV4, IPV6, Endpoint
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Scope, Timeouts
 from pyminuteman.ipvs.control import TIMEOUT_MAX_SECONDS
-from pyminuteman.plain import typed
-from pyminuteman.plain.readers import (
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.readers import (
     Reader,
     decimal,
     endpoint,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from pyminuteman.controller.backends import shared_results
+from pyminuteman.controller.backends.evidence import shared_results
 from pyminuteman.controller.claims import absences, delegation, edits, entries, kept_addresses, yielding
 from pyminuteman.controller.claims.own import ClaimEntries
 from pyminuteman.controller.floating import peers

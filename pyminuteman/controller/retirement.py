@@ -13,7 +13,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.controller import Controller
 from pyminuteman.membership.effects import MemberStatus
-from pyminuteman.membership.members import Member
+from pyminuteman.membership.protocol.members import Member
 
 
 class Retirement:

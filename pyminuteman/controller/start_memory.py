@@ -19,7 +19,7 @@ from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.membership.effects import MemberStatus
-from pyminuteman.membership.members import Member
+from pyminuteman.membership.protocol.members import Member
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable

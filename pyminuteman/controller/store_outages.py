@@ -8,7 +8,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from pyminuteman.controller.backends.stand_ins import StandIns
+from pyminuteman.controller.backends.checks.stand_ins import StandIns
 from pyminuteman.kv.lapses import LapsingStore
 
 _PATIENCE_SECONDS: Final = 2.0

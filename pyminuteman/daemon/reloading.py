@@ -22,8 +22,8 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.node_api import Reloaded
 from pyminuteman.daemon.logs import log_remarks, start_log
 from pyminuteman.errors import MinutemanError
-from pyminuteman.node.configurator import Prepared
 from pyminuteman.node.node import Parts
+from pyminuteman.node.tasks.configurator import Prepared
 
 _log = logging.getLogger("pyminuteman.daemon")
 

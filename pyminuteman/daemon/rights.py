@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.config.settings import Configuration
 from pyminuteman.daemon.privileges import needed
-from pyminuteman.host.doctor.rights import first_free_port
+from pyminuteman.doctor.rights import first_free_port
 from pyminuteman.host.filter.firewall import takes_raw_sockets
 
 

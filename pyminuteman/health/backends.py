@@ -9,7 +9,7 @@ from pyminuteman.health.hysteresis import CheckPolicy, InvalidCheckError
 from pyminuteman.health.monitor import Monitor, Target
 from pyminuteman.health.targets import suits, target_of
 from pyminuteman.ipvs import Protocol
-from pyminuteman.plain.fields import Invalid
+from pyminuteman.parsing.fields import Invalid
 from pyminuteman.vips.check_document import read_check
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 

@@ -7,8 +7,8 @@ from functools import lru_cache
 from typing import Any
 
 from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.plain.fields import Place
-from pyminuteman.plain.readers import Reader, setting, whole
+from pyminuteman.parsing.fields import Place
+from pyminuteman.parsing.readers import Reader, setting, whole
 from pyminuteman.vips.check_document import SHORT_FORMS, read_check
 from pyminuteman.vips.health_check import HealthCheck
 

@@ -1,4 +1,4 @@
-"""The store's interface, common to the gossip (:mod:`pyminuteman.kv.trio_driver`) and etcd engines. Pure.
+"""The store's interface, common to the gossip (:mod:`pyminuteman.kv.gossip.trio_driver`) and etcd engines. Pure.
 
 Invariants, of every engine:
 

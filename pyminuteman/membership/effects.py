@@ -1,7 +1,7 @@
 """Inputs, effects and notifications of the sans-I/O core.
 
 Pure. The core takes an input and the time, and returns effects for the driver to perform. After each call the driver sleeps
-until :attr:`pyminuteman.membership.node.MembershipNode.next_wake` or until a message arrives.
+until :attr:`pyminuteman.membership.protocol.node.MembershipNode.next_wake` or until a message arrives.
 """
 
 from __future__ import annotations

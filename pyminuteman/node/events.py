@@ -10,9 +10,9 @@ import trio
 
 from pyminuteman._util.portal.handles import Handle, WayToLoop, defers_ctrl_c
 from pyminuteman.api.schema import Event
-from pyminuteman.api.views import event_view, missed_view
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.errors import NotNow
+from pyminuteman.views.node import event_view, missed_view
 
 
 @defers_ctrl_c

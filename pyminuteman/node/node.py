@@ -17,10 +17,6 @@ from pyminuteman._util.portal.handles import Handle, defers_ctrl_c
 from pyminuteman._util.portal.proxies import Proxy, blocking, streaming
 from pyminuteman._util.portal.proxies import Stream as Stream
 from pyminuteman.api import schema
-from pyminuteman.api.problems.vips import ADD_NETWORK
-from pyminuteman.api.targets import checked_reason, find_backend, find_node_to_forget, find_target
-from pyminuteman.api.views import drains_view, held_back_view, members_view, status_view
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.api.waiting import backend_text, not_drained, not_in_kernel, not_ready, vip_text
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
@@ -28,13 +24,17 @@ from pyminuteman.controller.node_api import NodeAPI
 from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.controller.status.snapshot import Observation
-from pyminuteman.node.composition import PROGRAM
-from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotBalanced, NotNow
 from pyminuteman.node.events import EventStream
-from pyminuteman.node.saved_pushes import SavedPushes
+from pyminuteman.node.parts.composition import PROGRAM
+from pyminuteman.node.tasks.configurator import Configurator
+from pyminuteman.node.tasks.saved_pushes import SavedPushes
 from pyminuteman.node.waits import Waits, until
 from pyminuteman.sources.push import state_of
+from pyminuteman.views.node import drains_view, held_back_view, members_view, status_view
+from pyminuteman.views.problems.vips import ADD_NETWORK
+from pyminuteman.views.targets import checked_reason, find_backend, find_node_to_forget, find_target
+from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.check_files import require_files
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend
 

@@ -12,11 +12,8 @@ import trio
 from pyminuteman._util.strings import abbreviate
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.problems.host_names import why_ignored
-from pyminuteman.api.targets import BadTarget, MalformedVIP, find_backend, find_target, places_of
-from pyminuteman.api.vip_views import is_checked
 from pyminuteman.api.waiting import POLL_SECONDS, NotDrained, check_timeout
-from pyminuteman.controller.backends.roles import of_other_vips
+from pyminuteman.controller.backends.checks.roles import of_other_vips
 from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
@@ -25,9 +22,12 @@ from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus
-from pyminuteman.node.fresh_checks import check_again, check_here
-from pyminuteman.node.shortfall import shortfall
+from pyminuteman.node.tasks.fresh_checks import check_again, check_here
 from pyminuteman.sources.base import awaits_lookups
+from pyminuteman.views.not_balanced import shortfall
+from pyminuteman.views.problems.host_names import why_ignored
+from pyminuteman.views.targets import BadTarget, MalformedVIP, find_backend, find_target, places_of
+from pyminuteman.views.vips import is_checked
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.places import possible_places
 from pyminuteman.vips.resolution import BackendTarget, Reason, Resolution

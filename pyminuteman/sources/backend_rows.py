@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple
 from pyminuteman.addresses import PORT_MAX, WILDCARDS, is_host_name, parse_address, parse_endpoint
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import IPVSError
-from pyminuteman.plain import typed
-from pyminuteman.plain.fields import Invalid, Place, as_table, get, ip_address, number, short, tables
-from pyminuteman.plain.ipvs_words import check_port
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.fields import Invalid, Place, as_table, get, ip_address, number, short, tables
+from pyminuteman.parsing.ipvs_words import check_port
 from pyminuteman.vips.model import ONLY_IN_FILES, WEIGHT_MAX, Backend, BackendKey, VIPKey
 
 BACKENDS_MAX: Final = 10_000

@@ -25,12 +25,12 @@ from pyminuteman.addresses import PORT_MAX, WILDCARDS, parse_endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
-from pyminuteman.plain import typed
-from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, number, place_text, short, tables
-from pyminuteman.plain.ipvs_words import (
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.fields import Invalid, Place, as_table, choice, get, number, place_text, short, tables
+from pyminuteman.parsing.ipvs_words import (
     PROTOCOLS,
 )
-from pyminuteman.plain.text import decode, parse
+from pyminuteman.parsing.text import decode, parse
 from pyminuteman.sources import backend_rows, doubts
 from pyminuteman.sources.backend_rows import NamedBackend
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState, reuse_equal

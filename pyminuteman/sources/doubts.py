@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
-from pyminuteman.plain import typed
+from pyminuteman.parsing import typed
 from pyminuteman.vips.model import VIPKey
 
 _SHORT_PORTS: Final = frozenset({53, 80, 443})

@@ -26,12 +26,12 @@ import trio
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.plain.fields import Invalid
-from pyminuteman.plain.text import decode, key_in_text, key_with_line, lines_of, parse
-from pyminuteman.sources.backend_names import NamesOfVIP
+from pyminuteman.parsing.fields import Invalid
+from pyminuteman.parsing.text import decode, key_in_text, key_with_line, lines_of, parse
 from pyminuteman.sources.base import LatestState, SourceError, SourceProblem, SourceState, SourceStatus, feeding
 from pyminuteman.sources.document import VIPS_MAX, keep_last_good, read_document
-from pyminuteman.sources.file_names import FileNames, NameContext
+from pyminuteman.sources.host_names.backend_names import NamesOfVIP
+from pyminuteman.sources.host_names.file_names import FileNames, NameContext
 from pyminuteman.sources.inotify import Changes, DirectoryWatch
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.check_files import require_files

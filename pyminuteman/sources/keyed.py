@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from itertools import chain
 
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.plain.text import decode, parse
+from pyminuteman.parsing.text import decode, parse
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.document import entries_of, key_of, parse_vip, until_right
 from pyminuteman.vips.model import VIP, VIPKey

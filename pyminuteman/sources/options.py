@@ -20,8 +20,8 @@ from urllib.parse import unquote
 from pyminuteman._util.urls import HIDDEN, hide_secrets, logins_in
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.extras import MissingExtra, needs_extra
-from pyminuteman.plain import typed
-from pyminuteman.plain.fields import closest, short
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.fields import closest, short
 from pyminuteman.sources.kinds import KINDS as KINDS
 from pyminuteman.sources.kinds import kind_names, kind_of, load_kind
 from pyminuteman.sources.kinds import register as register

@@ -1,4 +1,4 @@
-"""A network in memory, for tests of what runs above :class:`pyminuteman.membership.transport.Transport`.
+"""A network in memory, for tests of what runs above :class:`pyminuteman.membership.driver.transport.Transport`.
 
     network = MemoryNetwork()
     one, two = network.transport("10.0.0.1:1"), network.transport("10.0.0.2:1")
@@ -23,7 +23,7 @@ import trio.testing
 
 from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import Endpoint
-from pyminuteman.membership.transport import TransportCounters
+from pyminuteman.membership.driver.transport import TransportCounters
 
 _MTU_BYTES = 65507
 """The largest UDP payload over IPv4."""

@@ -46,8 +46,8 @@ def _import_all() -> None:
     import pyminuteman.daemon.logs  # noqa: PLC0415
     import pyminuteman.daemon.privileges  # noqa: PLC0415
     import pyminuteman.daemon.rights  # noqa: PLC0415
-    import pyminuteman.membership.priority  # noqa: PLC0415
-    import pyminuteman.node.floating  # noqa: PLC0415, F401
+    import pyminuteman.membership.driver.priority  # noqa: PLC0415
+    import pyminuteman.node.tasks.floating  # noqa: PLC0415, F401
 
 
 class _Starter:

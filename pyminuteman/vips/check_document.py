@@ -9,8 +9,8 @@ from itertools import groupby
 from typing import Any, Final
 
 from pyminuteman._util.urls import HIDDEN
-from pyminuteman.plain import typed
-from pyminuteman.plain.fields import Invalid, Place, as_table, get, short
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.fields import Invalid, Place, as_table, get, short
 from pyminuteman.vips.health_check import SECRET_FIELDS, HealthCheck, InvalidHealthCheck, without_secrets
 
 SHORT_FORMS: Final = "syn, tcp, udp, http:/PATH, https:/PATH, dns:NAME or exec:/PROGRAM"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from pyminuteman._util.urls import hide_arguments, quotable
 from pyminuteman.addresses import PORT_MAX
 from pyminuteman.errors import MinutemanError
-from pyminuteman.plain.fields import short
+from pyminuteman.parsing.fields import short
 
 SECONDS_RANGE: Final = (0.05, 3600)
 COUNT_MAX: Final = 100

@@ -16,7 +16,7 @@ from typing import Final
 
 from pyminuteman.addresses import IPV4, IPV6, PORT_MAX, Address, Network, parse_address, parse_network
 from pyminuteman.errors import MinutemanError
-from pyminuteman.plain.readers import many, network, port_range, setting, switch, text, whole
+from pyminuteman.parsing.readers import many, network, port_range, setting, switch, text, whole
 from pyminuteman.vips.claims import Claim, describe_claimant
 from pyminuteman.vips.model import Backend, BackendKey, InvalidVIPError, VIPKey, VIPName
 from pyminuteman.vips.names import dns_name, vip_name

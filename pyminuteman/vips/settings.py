@@ -14,16 +14,16 @@ from typing import Any, Final
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.service import flag_names, plain_persistence
-from pyminuteman.plain import typed
-from pyminuteman.plain.fields import Invalid, Place, choice, get, seconds
-from pyminuteman.plain.ipvs_words import (
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.fields import Invalid, Place, choice, get, seconds
+from pyminuteman.parsing.ipvs_words import (
     FORWARD_WORDS,
     FORWARDS,
     read_flags,
     read_persistence,
     read_scheduler,
 )
-from pyminuteman.plain.text import parse
+from pyminuteman.parsing.text import parse
 from pyminuteman.vips.check_document import plain_check, read_check
 from pyminuteman.vips.model import DRAIN_MAX_SECONDS, SLOW_START_MAX_SECONDS, InvalidVIPError, VIPSettings
 

@@ -16,7 +16,7 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.kv import open_store
 from pyminuteman.membership import Keyring, open_membership
-from pyminuteman.membership.opening import _contacts
+from pyminuteman.membership.driver.opening import _contacts
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.sources.etcd import EtcdSource
 from pyminuteman.sources.file import FileSource

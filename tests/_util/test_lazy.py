@@ -49,15 +49,8 @@ def test_modules_are_attributes_without_an_import_of_their_own() -> None:
 
 def test_a_module_that_lacks_something_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     package = importlib.import_module("pyminuteman.membership")
-    monkeypatch.delitem(sys.modules, "pyminuteman.membership.trio_driver", raising=False)
+    monkeypatch.delitem(sys.modules, "pyminuteman.membership.driver.trio_driver", raising=False)
     monkeypatch.delitem(vars(package), "Membership", raising=False)
     monkeypatch.setitem(sys.modules, "trio", None)
     with pytest.raises(ModuleNotFoundError, match="trio"):
         _ = package.Membership
-
-
-def test_a_module_that_has_moved_is_the_same_module_under_its_released_name() -> None:
-    old, new = (importlib.import_module(f"pyminuteman.sources.{name}") for name in ("mesos_json", "lenient_json"))
-    assert old is new
-    with pytest.raises(ModuleNotFoundError):
-        importlib.import_module("pyminuteman.sources.mesos_yaml")

@@ -6,7 +6,7 @@ from pyminuteman._util.urls import hide_secrets, logins_in, quotable
 from pyminuteman.config.description import describe
 from pyminuteman.config.document import read_config
 from pyminuteman.config.load import all_remarks
-from pyminuteman.plain.fields import short
+from pyminuteman.parsing.fields import short
 from pyminuteman.sources.tags import shown_value
 
 

@@ -16,11 +16,7 @@ from zlib import crc32
 
 import trio
 
-from pyminuteman.api.metrics import exposition
-from pyminuteman.api.openapi import document
 from pyminuteman.api.options import METRICS_LABELS
-from pyminuteman.api.part_metrics import API, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
-from pyminuteman.api.process import process_exposition
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.operators.overrides import Override
@@ -28,6 +24,10 @@ from pyminuteman.controller.status.snapshot import EntryFault, Faults, Observati
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.server.metrics.parts import API, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
+from pyminuteman.server.metrics.process import process_exposition
+from pyminuteman.server.metrics.table import exposition
+from pyminuteman.server.openapi import document
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName

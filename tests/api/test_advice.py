@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.api.problems.vips import explain_refusal, failed_open
+from pyminuteman.views.problems.vips import explain_refusal, failed_open
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.policy import Networks, Policy, Rule

@@ -14,11 +14,11 @@ import anyio
 import pytest
 
 from pyminuteman.api import schema
-from pyminuteman.api.answers import dump
 from pyminuteman.api.async_client import AsyncDaemonClient, _decode
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonForbidden, DaemonRefused, DaemonUnreachable
-from pyminuteman.api.views import status_view
+from pyminuteman.server.answers import dump
+from pyminuteman.views.node import status_view
 from tests.api.double import OTHER, TWO, WEB, observation
 from tests.api.running import OK, Running, answering
 from tests.conftest import ROOT

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.api.views import status_view
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.cli.backends import backend_lines, filter_backends
 from pyminuteman.cli.status import status_lines
 from pyminuteman.controller.options import NamesConfig
+from pyminuteman.views.node import status_view
+from pyminuteman.views.vips import backends_view
 from tests.api.double import observation
 from tests.support.api.answers import written
 

@@ -6,11 +6,11 @@ import pytest
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.api import schema
-from pyminuteman.api.metrics import exposition
 from pyminuteman.api.options import METRICS_LABELS
-from pyminuteman.api.views import status_view
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.membership import Member, MemberStatus
+from pyminuteman.server.metrics.table import exposition
+from pyminuteman.views.node import status_view
 from tests.api.double import CLOCK, ME, OTHER, observation, record
 from tests.support.api.three_hosts import DRAIN, seen, summary
 

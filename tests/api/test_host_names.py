@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.api.targets import BadTarget, find_backend, places_of
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.claims.entries import HOST_NAME, ClaimTable, encode
 from pyminuteman.controller.operators.overrides import DRAIN, Override, Overrides, _packed, drain_key, read_overrides
+from pyminuteman.views.targets import BadTarget, find_backend, places_of
+from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import join
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.host_names import ignored_by, parse_backend

@@ -20,10 +20,10 @@ import pytest
 import trio
 
 from pyminuteman import VIP, Backend
-from pyminuteman.api import routes
 from pyminuteman.api.async_client import AsyncDaemonClient
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable
+from pyminuteman.server import routes
 from tests.api.double import observation
 from tests.api.running import Running
 from tests.support.cancellations import cancelled_at, task_cancelled_at

@@ -24,13 +24,7 @@ from prometheus_client.parser import text_string_to_metric_families as families
 from trio.testing import MockClock
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.api import metrics
-from pyminuteman.api.exposition import escaped, family, histogram, labelled
-from pyminuteman.api.metrics import ANSWERS, METRICS, SOURCE_GAUGES
 from pyminuteman.api.options import METRICS_LABELS
-from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
-from pyminuteman.api.process import PROCESS, process_exposition
-from pyminuteman.api.traffic_metrics import BACKENDS, LATENCY, OUTCOMES, SERVICES
 from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
@@ -40,6 +34,12 @@ from pyminuteman.ipvs import Counters, Rates, Service, ServiceKey, ServiceStatis
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.kv import open_store
 from pyminuteman.membership import open_membership
+from pyminuteman.server.metrics import table
+from pyminuteman.server.metrics.exposition import escaped, family, histogram, labelled
+from pyminuteman.server.metrics.parts import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
+from pyminuteman.server.metrics.process import PROCESS, process_exposition
+from pyminuteman.server.metrics.table import ANSWERS, METRICS, SOURCE_GAUGES
+from pyminuteman.server.metrics.traffic import BACKENDS, LATENCY, OUTCOMES, SERVICES
 from pyminuteman.sources.base import SourceState, SourceStatus
 from tests.api.double import WEB, Double, observation, unix_api
 from tests.support.patience import PATIENT_CONFIG
@@ -67,7 +67,7 @@ def rows(family: Metric, *labels: str) -> dict[tuple[str, ...], float]:
 
 
 def told(labels: tuple[str, ...] = METRICS_LABELS, **changes: Any) -> dict[str, Metric]:
-    return read(b"".join([*metrics.exposition(observation(**changes), {}, labels), *process_exposition()]))
+    return read(b"".join([*table.exposition(observation(**changes), {}, labels), *process_exposition()]))
 
 
 ROWS = {one.name: one for one in (*METRICS, ANSWERS, *SERVICES, *BACKENDS, *OUTCOMES, LATENCY, *PROCESS)}
@@ -246,8 +246,8 @@ def test_any_text_is_a_label(one: str, other: str) -> None:
 
 
 def test_open_metrics_on_request() -> None:
-    pieces = metrics.exposition(observation(), {}, METRICS_LABELS)
-    found = {family.name: family for family in open_metrics_families(b"".join(metrics.as_open_metrics(pieces)).decode())}
+    pieces = table.exposition(observation(), {}, METRICS_LABELS)
+    found = {family.name: family for family in open_metrics_families(b"".join(table.as_open_metrics(pieces)).decode())}
     assert found["minuteman_ipvs_backend_connections"].type == "counter"
     assert found["minuteman_sync_duration_seconds"].type == "histogram"
 
@@ -339,7 +339,7 @@ def test_names_that_the_sources_of_this_package_count_are_known() -> None:
 async def test_scrapes_are_cached_for_a_second(tmp_path: Path, mock_clock: MockClock) -> None:
     double = Double()
     async with unix_api(tmp_path, double) as (client, _):
-        for accept, expected in (("*/*", "text/plain; version=0.0.4"), (metrics.OPEN_METRICS, metrics.OPEN_METRICS)):
+        for accept, expected in (("*/*", "text/plain; version=0.0.4"), (table.OPEN_METRICS, table.OPEN_METRICS)):
             async with client.stream("GET", "/metrics", headers={"accept": accept}) as response:
                 assert response.headers["content-type"].startswith(expected)
                 assert read(await response.read()) if accept == "*/*" else (await response.read()).endswith(b"# EOF\n")

@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.api.answers import dump_chunks
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.cli.backends import backend_lines
-from pyminuteman.controller.backends.shared_results import VIPVerdict
+from pyminuteman.controller.backends.evidence.shared_results import VIPVerdict
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import Protocol
+from pyminuteman.server.answers import dump_chunks
+from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey

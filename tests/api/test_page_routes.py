@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from pyminuteman.api.page import WebPage
 from pyminuteman.http_client import HttpError
+from pyminuteman.server.page import WebPage
 from tests.api.double import Double, unix_api
 
 

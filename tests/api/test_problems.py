@@ -8,13 +8,13 @@ import pytest
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.problems import problems
-from pyminuteman.controller.backends.shared_results import VIPVerdict
+from pyminuteman.controller.backends.evidence.shared_results import VIPVerdict
 from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import ForwardingMethod
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceProblem, SourceState, SourceStatus
+from pyminuteman.views.problems import problems
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPSettings

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from pyminuteman.api.openapi import document
+from pyminuteman.server.openapi import document
 from tests.api.recording import RECORDED, answers, metrics_text, written
 
 

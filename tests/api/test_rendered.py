@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from pyminuteman.api.answers import entity_tag
-from pyminuteman.api.rendered import gather
+from pyminuteman.server.answers import entity_tag
+from pyminuteman.server.rendered import gather
 
 
 def test_small_pieces_are_joined_into_chunks() -> None:

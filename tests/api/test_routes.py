@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.answers import dump
-from pyminuteman.api.views import status_view
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.http_client import HttpClient, HttpError
+from pyminuteman.server.answers import dump
+from pyminuteman.views.node import status_view
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from tests.api.double import DEAD, ME, NAMED, ONE, OTHER, WEB, Double, observation, record, unix_api
@@ -296,7 +296,7 @@ async def test_a_push_is_parsed_outside_the_event_loop(tmp_path: Path, monkeypat
         in_loop.append(trio.lowlevel.in_trio_run())
         return {}
 
-    monkeypatch.setattr("pyminuteman.api.requests.parse", parse)
+    monkeypatch.setattr("pyminuteman.server.requests.parse", parse)
     async with unix_api(tmp_path, Double()) as (client, _):
         await client.json("PUT", "/v1/sources/pushed", body={"vip": []})
     assert in_loop == [False]

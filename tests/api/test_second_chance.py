@@ -10,11 +10,11 @@ import msgspec
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.answers import dump_chunks
-from pyminuteman.api.problems import problems
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.cli.backends import backend_lines
 from pyminuteman.health.monitor import Health
+from pyminuteman.server.answers import dump_chunks
+from pyminuteman.views.problems import problems
+from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
 from tests.api.double import OTHER, Double, observation, unix_api
 from tests.controller.backends import REFUSED, WEB, Host, key, web

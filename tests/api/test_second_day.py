@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from pyminuteman import VIP, Backend, HealthCheck, VIPSettings
-from pyminuteman.api.views import status_view
 from pyminuteman.cli.backends import why_out
 from pyminuteman.cli.vips.list import vip_lines
 from pyminuteman.config.document import read_config
 from pyminuteman.controller.restart import announce_shutdown
-from pyminuteman.node.common_settings import CommonSettings
+from pyminuteman.node.tasks.common_settings import CommonSettings
+from pyminuteman.views.node import status_view
 from pyminuteman.vips.claims import Claim, join
 from pyminuteman.vips.desired import DesiredState, NameRecord
 from pyminuteman.vips.shown import shown_settings

@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 
 import msgspec
 
-from pyminuteman.api.answers import dump_chunks
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.cli.backends import backend_lines
+from pyminuteman.server.answers import dump_chunks
+from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.api.problems.checks import of_kept_claims
 from pyminuteman.controller.status.snapshot import RunnerStatus
 from pyminuteman.sources.base import SourceState, SourceStatus
+from pyminuteman.views.problems.checks import of_kept_claims
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.policy import Judgement

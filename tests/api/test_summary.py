@@ -10,10 +10,10 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.vip_state import vip_state
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.membership import Member, MemberStatus
+from pyminuteman.views.vip_state import vip_state
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.api.targets import BadTarget, find_backend, find_node, find_node_to_forget, find_vip
+from pyminuteman.views.targets import BadTarget, find_backend, find_node, find_node_to_forget, find_vip
 from tests.api.double import DEAD, ME, NAMED, OTHER, observation, record
 
 

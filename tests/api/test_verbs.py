@@ -16,9 +16,9 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonForbidden, DaemonRefused, DaemonUnreachable, refusal
 from pyminuteman.api.own_source import OwnSource
 from pyminuteman.api.structs import from_plain
-from pyminuteman.api.targets import find_target
-from pyminuteman.api.views import status_view
 from pyminuteman.node import NoSuchThing, NotBalanced, NotDrained, NotNow, NotReady
+from pyminuteman.views.node import status_view
+from pyminuteman.views.targets import find_target
 from tests.api.double import OTHER, TWO, observation
 from tests.api.running import OK, Running, answering
 

@@ -8,17 +8,7 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.problems import node_state, problems, source_state
 from pyminuteman.api.schema import Problem
-from pyminuteman.api.traffic_views import history_view, service_text, statistics_view
-from pyminuteman.api.views import (
-    events_view,
-    members_view,
-    missed_view,
-    status_view,
-    topology_view,
-)
-from pyminuteman.api.vip_views import legacy_vips_view
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.members.clones import Clone
 from pyminuteman.controller.members.names import Names
@@ -32,6 +22,16 @@ from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.ipvs.traffic_history import TrafficHistory
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceState, SourceStatus
+from pyminuteman.views.node import (
+    events_view,
+    members_view,
+    missed_view,
+    status_view,
+    topology_view,
+)
+from pyminuteman.views.problems import node_state, problems, source_state
+from pyminuteman.views.traffic import history_view, service_text, statistics_view
+from pyminuteman.views.vips import legacy_vips_view
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings

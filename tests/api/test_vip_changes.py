@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from pyminuteman.api import vip_changes
-from pyminuteman.api.vip_changes import VIPChanges
+from pyminuteman.server import vip_changes
+from pyminuteman.server.vip_changes import VIPChanges
 from pyminuteman.vips.model import VIPKey
 
 

@@ -14,7 +14,7 @@ from pyminuteman.cli.kernel_table import desired as module
 from pyminuteman.cli.kernel_table.desired import KEYS, from_plain, to_plain
 from pyminuteman.cli.kernel_table.toml_writer import format_toml
 from pyminuteman.ipvs import Destination, Service, Snapshot, Tunnel
-from pyminuteman.plain.fields import Invalid, place_text
+from pyminuteman.parsing.fields import Invalid, place_text
 from tests.support.strategies import tables
 
 Table = dict[Service, tuple[Destination, ...]]

@@ -15,8 +15,8 @@ from pyminuteman.cli.application import Application
 from pyminuteman.cli.doctor import config as doctor_config
 from pyminuteman.cli.doctor import verb as doctor
 from pyminuteman.cli.root import root
-from pyminuteman.host.doctor.diagnosis import HostCheckOptions
-from pyminuteman.host.doctor.reach import is_own
+from pyminuteman.doctor.diagnosis import HostCheckOptions
+from pyminuteman.doctor.reach import is_own
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.setup import HostSettings
 

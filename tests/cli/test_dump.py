@@ -14,7 +14,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.cli.dump import parts as dump_parts
 from pyminuteman.cli.dump import verb as dump
 from pyminuteman.cli.dump.collector import MAX_PART_BYTES, Absent, Part, PartResult, collect, limited, scrubbed
-from pyminuteman.host.doctor.diagnosis import HostCheckOptions
+from pyminuteman.doctor.diagnosis import HostCheckOptions
 from pyminuteman.ipvs import NotPermitted
 from tests.api.running import Running
 from tests.cli.conftest import Console
@@ -73,7 +73,7 @@ def asked(quick: Path, monkeypatch: pytest.MonkeyPatch) -> list[HostCheckOptions
     """What doctor is asked to look at."""
     del quick
     checked: list[HostCheckOptions] = []
-    monkeypatch.setattr("pyminuteman.host.doctor.diagnosis.examine", lambda check_options: checked.append(check_options) or [])
+    monkeypatch.setattr("pyminuteman.doctor.diagnosis.examine", lambda check_options: checked.append(check_options) or [])
     return checked
 
 

@@ -14,7 +14,7 @@ from pyminuteman.cli.kernel_table.scopes import parse_scope
 from pyminuteman.cli.kernel_table.toml_writer import format_toml
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs import Destination, Service, ServiceKey
-from pyminuteman.plain.positions import closest_line, json_lines, toml_lines
+from pyminuteman.parsing.positions import closest_line, json_lines, toml_lines
 from tests.support.strategies import tables
 from tests.support.tools import needs_digit_limit
 

@@ -326,7 +326,7 @@ def test_real_time_priority_or_a_reason(start: Start) -> None:
 @needs(root())  # else there is nothing to give up
 def test_real_time_priority_refused() -> None:
     script = (
-        "import os, resource; from pyminuteman.membership.priority import take_realtime_priority; "
+        "import os, resource; from pyminuteman.membership.driver.priority import take_realtime_priority; "
         "resource.setrlimit(resource.RLIMIT_RTPRIO, (0, 0)); os.setgroups([]); os.setgid(65534); os.setuid(65534); "
         "print(take_realtime_priority())"
     )

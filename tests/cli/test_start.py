@@ -21,7 +21,7 @@ socket = "/nonexistent/api.sock"
 """
 VERSION = {"click", "rich", "dataclasses", "ssl", "pyminuteman.cli.root", "pyminuteman.ipvs._native"}
 ASKING = {"trio", "rich", "msgpack", "cryptography", "pyminuteman.ipvs.plan", "pyminuteman.cli.kernel_table.files"}
-NODE = {"msgpack", "pyminuteman.membership", "pyminuteman.controller.status.snapshot", "pyminuteman.api.views"}
+NODE = {"msgpack", "pyminuteman.membership", "pyminuteman.controller.status.snapshot", "pyminuteman.views.node"}
 BEING = {
     "rich",
     "httpx2",
@@ -64,11 +64,11 @@ BEING = {
             "pyminuteman.config.settings",
             {"trio", "rich", "ssl", "cryptography", "sqlite3"},
         ),
-        ("doctor --help", 0, "pyminuteman.host.doctor.diagnosis", {"trio", "sqlite3"}),
+        ("doctor --help", 0, "pyminuteman.doctor.diagnosis", {"trio", "sqlite3"}),
         (
             "members run --bind fe80::1",
             78,
-            "pyminuteman.membership.trio_driver",
+            "pyminuteman.membership.driver.trio_driver",
             BEING | {"asyncio", "http.client", "sqlite3", "pyminuteman.ipvs.plan", "pyminuteman.config.settings"},
         ),
         ("run --config CONFIG --user nobody:of:that:name", 78, "pyminuteman.daemon.app", BEING),

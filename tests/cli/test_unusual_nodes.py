@@ -7,9 +7,9 @@ from unittest.mock import MagicMock, patch
 
 import pytest
 
-from pyminuteman.api.problems import wording
 from pyminuteman.cli.drain import verbs
 from pyminuteman.cli.members.forget import forget_command
+from pyminuteman.views.problems import wording
 
 
 def test_a_drain_goes_through_the_backends_of_a_vip_once() -> None:

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from pyminuteman.cli import exit_codes
-from pyminuteman.sources import address_cache
+from pyminuteman.sources.host_names import address_cache
 from tests.sources.support import Resolver
 from tests.support.cli.vip_files import OLD, Vips
 from tests.support.waiting import until_async

@@ -13,8 +13,8 @@ from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.daemon.rights import rights_of
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.node.composition import PROGRAM, policy_of
-from pyminuteman.plain.fields import Invalid
+from pyminuteman.node.parts.composition import PROGRAM, policy_of
+from pyminuteman.parsing.fields import Invalid
 
 WEB = ServiceKey.tcp("192.0.2.10", 80)
 

@@ -12,7 +12,7 @@ from pyminuteman.config.checks import remarks
 from pyminuteman.config.description import describe
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
-from pyminuteman.plain.fields import Invalid
+from pyminuteman.parsing.fields import Invalid
 
 WEB = "tcp://198.18.0.1:80"
 

@@ -33,7 +33,7 @@ from pyminuteman.config.settings import KEYS, SECTIONS, Configuration, NodeConfi
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.membership.config import MembershipConfig, round_seconds
-from pyminuteman.plain.fields import Invalid
+from pyminuteman.parsing.fields import Invalid
 from pyminuteman.vips.allocation import AddressRange
 from pyminuteman.vips.policy import Networks
 

@@ -19,13 +19,13 @@ from hypothesis import strategies as st
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.driver.pulse import options_of
 from pyminuteman.membership.effects import Send
-from pyminuteman.membership.failure_detector import FailureDetector
 from pyminuteman.membership.messages import DisconnectReason, Heartbeat, IndirectProbe, IndirectReply, Probe
-from pyminuteman.membership.pulse import options_of
+from pyminuteman.membership.protocol.failure_detector import FailureDetector
+from pyminuteman.membership.protocol.steps import DeadlineDue, HeartbeatDue, LinkSilent, SetTimer, Step
+from pyminuteman.membership.protocol.timers import TimerHeap
 from pyminuteman.membership.security.native_lane import ffi, lib
-from pyminuteman.membership.steps import DeadlineDue, HeartbeatDue, LinkSilent, SetTimer, Step
-from pyminuteman.membership.timers import TimerHeap
 from tests.membership.support import START, make_endpoint, make_peer, seeded
 from tests.support.messages import node_id
 

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from pyminuteman._util.packing import packb
 from pyminuteman.membership.codec import pack, unpack
-from pyminuteman.membership.gossip import Gossip
 from pyminuteman.membership.messages import Records
+from pyminuteman.membership.protocol.gossip import Gossip
 from pyminuteman.membership.records import EncodedRecord
 from pyminuteman.membership.security.native_lane import ffi, lib
 from tests.membership.support import CONFIG, EPOCH, START, make_endpoint, make_peer, sends

@@ -19,6 +19,7 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError, StoreClosed, TooManyKeys, ValueTooLarge
+from pyminuteman.kv.gossip.trio_driver import open_store
 from pyminuteman.kv.operations import (
     Add,
     AddElement,
@@ -33,7 +34,6 @@ from pyminuteman.kv.operations import (
 )
 from pyminuteman.kv.store import Changes, Entry, Store, StoreLimits
 from pyminuteman.kv.transfer import Imported, export_store, import_store
-from pyminuteman.kv.trio_driver import open_store
 from pyminuteman.membership import open_membership
 from tests.support.etcd_stores import etcd_nodes
 from tests.support.patience import PATIENT_CONFIG

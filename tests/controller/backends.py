@@ -7,12 +7,12 @@ from math import inf
 from random import Random
 
 from pyminuteman._util.pieces import at_once
+from pyminuteman.controller.backends.grading.view import is_routed
 from pyminuteman.controller.backends.knowledge import ClusterNews, HostNews, Knowledge, LocalNews
-from pyminuteman.controller.backends.probes import Probe, Probes
+from pyminuteman.controller.backends.probes.schedule import Probe, Probes
+from pyminuteman.controller.backends.probes.witnesses import Routes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.controller.backends.view import is_routed
-from pyminuteman.controller.backends.witnesses import Routes
 from pyminuteman.health.results import Result
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable

@@ -8,11 +8,11 @@ from itertools import count
 
 import trio
 
-from pyminuteman.api.problems import problems
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.restart import announce_exit
 from pyminuteman.membership import MembershipConfig
 from pyminuteman.sources.push import PushSource
+from pyminuteman.views.problems import problems
 from tests.controller.kernel_rig import WEB, Rig, vip
 from tests.controller.virtual_cluster import Node, open_cluster
 

@@ -7,10 +7,10 @@ from math import inf
 
 import pytest
 
-from pyminuteman.controller.backends import nudges
-from pyminuteman.controller.backends.chances import CHANCES_MAX, HOLD_SECONDS, Chances
-from pyminuteman.controller.backends.probes import AWAITED_PER_SECOND
+from pyminuteman.controller.backends.probes.schedule import AWAITED_PER_SECOND
 from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.second_chance import nudges
+from pyminuteman.controller.second_chance.chances import CHANCES_MAX, HOLD_SECONDS, Chances
 from pyminuteman.health.monitor import Health
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from pyminuteman._util.differences import LastSeen, differences
-from pyminuteman.controller.backends import shared_results
-from pyminuteman.controller.backends.running_checks import Guards, RunningChecks
+from pyminuteman.controller.backends.checks.running import Guards, RunningChecks
+from pyminuteman.controller.backends.evidence import shared_results
 from pyminuteman.controller.claims.sources import PublishOptions
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.monitor import Target

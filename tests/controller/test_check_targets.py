@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from pyminuteman._util.pieces import at_once
-from pyminuteman.controller.backends.check_targets import CheckTargets
+from pyminuteman.controller.backends.checks.targets import CheckTargets
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.health.options import SourceHealthConfig

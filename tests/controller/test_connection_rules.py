@@ -14,10 +14,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from pyminuteman.controller import second_chance
-from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.watchers.prober import Prober
 from pyminuteman.controller.kernel import rules_keeper, shortcuts
 from pyminuteman.controller.kernel.rules_keeper import RuleSet, RulesKeeper
+from pyminuteman.controller.second_chance import runner as second_chance
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.host.second_chance.rules import DATAGRAMS

@@ -8,7 +8,7 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.shared_results import UNHEALTHY
+from pyminuteman.controller.backends.evidence.shared_results import UNHEALTHY
 from pyminuteman.controller.claims.entries import encode
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyminuteman.api.problems import problems
-from pyminuteman.api.targets import find_node
 from pyminuteman.kv import Assign, SharedKey
+from pyminuteman.views.problems import problems
+from pyminuteman.views.targets import find_node
 from tests.controller.virtual_cluster import Node
 from tests.support.controller.cluster_steps import ANN, all_have, forget, hosts, restarted
 from tests.support.virtual_time import on_virtual_clock

@@ -16,8 +16,8 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.controller.dns import open_names
-from pyminuteman.vips import dns_server
+from pyminuteman.dns_server import server
+from pyminuteman.node.tasks.name_server import open_names
 from pyminuteman.vips.desired import DesiredState, NameRecord
 from tests.conftest import ROOT
 from tests.support.tools import tool
@@ -98,8 +98,8 @@ async def test_names_are_in_the_zone_that_every_daemon_has_and_in_the_configured
 
 @pytest.mark.trio
 async def test_an_address_that_is_not_there_yet_is_retried_without_blocking(monkeypatch: pytest.MonkeyPatch) -> None:
-    bind = dns_server._bind
-    monkeypatch.setattr(dns_server, "_bind", lambda place, held: bind(Endpoint("192.0.2.153", place.port), held))
+    bind = server._bind
+    monkeypatch.setattr(server, "_bind", lambda place, held: bind(Endpoint("192.0.2.153", place.port), held))
     told: list[tuple[str, str]] = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((ADDRESS, 0))

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.controller.backends.evidence.shared_results import VIPVerdict
 from pyminuteman.controller.backends.rule import Gossip
-from pyminuteman.controller.backends.shared_results import VIPVerdict
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
 from tests.controller.backends import REFUSED, SILENT, WEB, Host, backend, key, web

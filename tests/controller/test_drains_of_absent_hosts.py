@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyminuteman.api.views import drains_view, members_view
 from pyminuteman.controller.operators import leftovers
 from pyminuteman.controller.restart import announce_table_gone, clear_restart
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.kv import SharedKey
+from pyminuteman.views.node import drains_view, members_view
 from pyminuteman.vips.model import BackendKey
 from tests.controller.kernel_rig import WEB, vip
 from tests.controller.virtual_cluster import Node

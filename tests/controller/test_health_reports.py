@@ -6,9 +6,9 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends.checks.verdicts import Verdicts, reasons, reports
 from pyminuteman.controller.backends.decision import Decision
-from pyminuteman.controller.backends.shared_results import BAD, GOOD, UNHEALTHY, Nodes
-from pyminuteman.controller.backends.verdicts import Verdicts, reasons, reports
+from pyminuteman.controller.backends.evidence.shared_results import BAD, GOOD, UNHEALTHY, Nodes
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.kv.store import Changes

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 import trio
 
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ServiceKey
+from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.kernel_rig import WEB, Rig, vip
 from tests.controller.virtual_cluster import open_cluster

@@ -10,12 +10,12 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from pyminuteman import open_node
-from pyminuteman.api.views import status_view
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.events.changes import ChangeEvents
 from pyminuteman.controller.events.messages import BackendChange
 from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.views.node import status_view
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey

@@ -7,8 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.api.traffic_metrics import traffic
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.sync import KernelSync
@@ -16,7 +14,9 @@ from pyminuteman.controller.kernel.sync_steps import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.ipvs import IPVSTable, Service, ServiceKey
 from pyminuteman.ipvs.records import Command
+from pyminuteman.server.metrics.traffic import traffic
 from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey

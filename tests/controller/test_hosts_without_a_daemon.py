@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman.controller.backends.rule import Gossip
-from pyminuteman.controller.backends.signs_of_life import OpenConnections
+from pyminuteman.controller.backends.watchers.signs_of_life import OpenConnections
 from pyminuteman.ipvs import Destination, ForwardingMethod, Service
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates, ServiceStatistics
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings

@@ -11,7 +11,6 @@ import trio
 from trio.testing import MockClock
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.api.problems import problems
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.members.isolation import GRACE_SECONDS, isolation
 from pyminuteman.controller.members.roster import Roster
@@ -19,7 +18,8 @@ from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.controller.status.snapshot import StoreSummary
 from pyminuteman.kv import open_store
 from pyminuteman.membership import Key, Keyring, Member, Membership, MemberStatus, open_membership
-from pyminuteman.node.isolation_watch import watch_isolation
+from pyminuteman.node.tasks.isolation_watch import watch_isolation
+from pyminuteman.views.problems import problems
 from tests.api.double import observation, record
 from tests.support.waiting import until_async
 

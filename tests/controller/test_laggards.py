@@ -7,8 +7,8 @@ from math import inf
 
 import pytest
 
-from pyminuteman.controller.backends import samples
-from pyminuteman.controller.backends.comparison import PAUSE_MAX_SECONDS, TRIAL_SECONDS
+from pyminuteman.controller.backends.evidence import samples
+from pyminuteman.controller.backends.evidence.comparison import PAUSE_MAX_SECONDS, TRIAL_SECONDS
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.host.second_chance.packets import Segment
 from pyminuteman.ipvs import ForwardingMethod, Persistence

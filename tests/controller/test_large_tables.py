@@ -10,7 +10,8 @@ import trio
 
 from pyminuteman._util import time_slice
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import shared_results, verdicts
+from pyminuteman.controller.backends.checks import verdicts
+from pyminuteman.controller.backends.evidence import shared_results
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig

@@ -6,9 +6,9 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.check_targets import ListedVIPs
-from pyminuteman.controller.backends.shared_results import BAD, GOOD, OF_VIP, OFF, UNHEALTHY, key_of_result
-from pyminuteman.controller.backends.verdicts import HANDOVER_SECONDS, reasons
+from pyminuteman.controller.backends.checks.targets import ListedVIPs
+from pyminuteman.controller.backends.checks.verdicts import HANDOVER_SECONDS, reasons
+from pyminuteman.controller.backends.evidence.shared_results import BAD, GOOD, OF_VIP, OFF, UNHEALTHY, key_of_result
 from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import encode
 from pyminuteman.health.options import SourceHealthConfig

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.verdicts import reasons
+from pyminuteman.controller.backends.checks.verdicts import reasons
 from pyminuteman.controller.claims.sources import PublishOptions, Sources
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.ledger import Ledger

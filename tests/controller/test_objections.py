@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.controller.backends.objections import Objection, has_cause
+from pyminuteman.controller.backends.checks.objections import Objection, has_cause
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
 

@@ -7,10 +7,10 @@ from errno import ECONNREFUSED, EHOSTUNREACH, ENETUNREACH
 
 import pytest
 
+from pyminuteman.controller.backends.evidence.probe_records import Gateway
+from pyminuteman.controller.backends.evidence.shared_results import OBJECTION
 from pyminuteman.controller.backends.knowledge import ClusterNews, HostNews
-from pyminuteman.controller.backends.records import Gateway
 from pyminuteman.controller.backends.rule import Gossip
-from pyminuteman.controller.backends.shared_results import OBJECTION
 from pyminuteman.health.attempts import failed
 from pyminuteman.health.checks import failure_of
 from pyminuteman.health.monitor import Health

@@ -9,19 +9,19 @@ import pytest
 import trio
 
 from pyminuteman._util.packing import packb
-from pyminuteman.api.views import status_view
 from pyminuteman.controller.backends import owners
 from pyminuteman.controller.backends.decision import HostDecision
-from pyminuteman.controller.backends.hosts import HostStates
+from pyminuteman.controller.backends.grading.hosts import HostStates
 from pyminuteman.controller.backends.knowledge import Knowledge, LocalNews
-from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.operators.drain_reports import knows_lists, report_key
 from pyminuteman.controller.status.reader import drain_progress
 from pyminuteman.kv import Assign, SharedKey
 from pyminuteman.membership import MemberStatus
-from pyminuteman.node import address_list
-from pyminuteman.node.address_list import AddressList
+from pyminuteman.node.tasks import address_list
+from pyminuteman.node.tasks.address_list import AddressList
+from pyminuteman.views.node import status_view
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, VIPKey

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import patch
 
 from pyminuteman._util.pieces import at_once
-from pyminuteman.controller.backends import check_targets
+from pyminuteman.controller.backends.checks import targets as check_targets
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.sources.document import parse_vip
 

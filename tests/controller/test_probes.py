@@ -9,8 +9,8 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman._util.verdict import Verdict
+from pyminuteman.controller.backends.evidence.probe_records import FLAP_SECONDS
 from pyminuteman.controller.backends.knowledge import HostNews, Knowledge
-from pyminuteman.controller.backends.records import FLAP_SECONDS
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Health

@@ -8,7 +8,6 @@ import pytest
 import trio
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.views import status_view
 from pyminuteman.controller.claims.entries import WRITTEN
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.ledger import Ledger
@@ -18,6 +17,7 @@ from pyminuteman.controller.status.reader import held_elsewhere
 from pyminuteman.kv import Assign, SharedKey
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
+from pyminuteman.views.node import status_view
 from pyminuteman.vips.model import VIP, VIPKey, VIPName
 from pyminuteman.vips.policy import Policy, Rule
 from tests.controller.kernel_rig import API, WEB, Rig, vip

@@ -3,13 +3,13 @@
 import pytest
 import trio
 
-from pyminuteman.api.targets import find_node_to_forget
 from pyminuteman.controller.claims.deaths import Deaths
 from pyminuteman.controller.operators.leftovers import surplus_drains
 from pyminuteman.controller.operators.overrides import Override, Overrides
 from pyminuteman.controller.retirement import Retirement
 from pyminuteman.controller.status.reader import drain_progress
 from pyminuteman.membership import Member, MemberStatus, open_membership
+from pyminuteman.views.targets import find_node_to_forget
 from pyminuteman.vips.model import BackendKey
 from tests.controller.fleet import DAY, complaints, names, open_fleet
 from tests.controller.kernel_rig import API, WEB, vip

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.controller.backends.shared_results import NO_VERDICT
+from pyminuteman.controller.backends.evidence.shared_results import NO_VERDICT
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ForwardingMethod
 from pyminuteman.vips.choice import Trouble

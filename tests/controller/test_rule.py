@@ -7,7 +7,7 @@ from dataclasses import asdict
 import pytest
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.records import BackendProbes
+from pyminuteman.controller.backends.evidence.probe_records import BackendProbes
 from pyminuteman.controller.backends.rule import (
     Evidence,
     Gossip,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pyminuteman.addresses import IPV4
 from pyminuteman.controller.backends.rule import Gossip
-from pyminuteman.controller.kernel.stale_flows import FlowChanges
+from pyminuteman.controller.second_chance.stale_flows import FlowChanges
 from pyminuteman.host.nfnetlink import Flow
 from pyminuteman.vips.resolution import Adjustments
 from tests.controller.backends import REFUSED, SILENT, Host, backend, key, web

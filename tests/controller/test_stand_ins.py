@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 
-from pyminuteman.controller.backends.stand_ins import StandIns
+from pyminuteman.controller.backends.checks.stand_ins import StandIns
 from pyminuteman.health.attempts import attempt
 from pyminuteman.health.checks import CommandCheck, HTTPCheck
 from pyminuteman.health.exchanges import DNSCheck, StreamCheck

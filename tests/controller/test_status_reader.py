@@ -10,8 +10,7 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.api.views import status_view
-from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.watchers.prober import Prober
 from pyminuteman.controller.claims.entries import PREFIXES, ClaimTable
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.commands import Commands
@@ -30,6 +29,7 @@ from pyminuteman.kv.store import Changes
 from pyminuteman.membership import open_membership
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
+from pyminuteman.views.node import status_view
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.policy import Policy
 from tests.api.double import ONE, OTHER, WALL, Double, observation, unix_api

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman._util.pieces import at_once
+from pyminuteman.controller.backends.checks.running import Guards
 from pyminuteman.controller.backends.knowledge import ClusterNews, LocalNews
-from pyminuteman.controller.backends.running_checks import Guards
 from pyminuteman.controller.backends.steering import Steering, weights_in
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.targets import Forbidden

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.controller.backends.comparison import Lag
+from pyminuteman.controller.backends.evidence.comparison import Lag
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.ipvs import Persistence
 from pyminuteman.vips.model import VIP, VIPKey

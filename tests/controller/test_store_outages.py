@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
-from pyminuteman.api.problems.checks import of_store_outage
 from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.health.checks import HTTPCheck, _TurnedAway
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.membership import MembershipConfig
+from pyminuteman.views.problems.checks import of_store_outage
 from tests.controller.kernel_rig import WEB, vip
 from tests.controller.virtual_cluster import HOST, open_cluster
 from tests.support.controller.cluster_steps import all_have

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman._util.pieces import at_once
-from pyminuteman.controller.backends import shared_results, verdicts
+from pyminuteman.controller.backends.checks import verdicts
+from pyminuteman.controller.backends.evidence import shared_results
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.membership.effects import MemberStatus
 from tests.controller.backends import backend, web

@@ -11,11 +11,11 @@ import pytest
 from pyminuteman._util.pieces import at_once
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
+from pyminuteman.controller.backends.checks.targets import CheckTargets, ListedVIPs
+from pyminuteman.controller.backends.checks.verdicts import Verdicts
 from pyminuteman.controller.backends.decision import Decision
+from pyminuteman.controller.backends.evidence.shared_results import OBJECTION, Nodes, VIPVerdict, key_of_result
 from pyminuteman.controller.backends.reachability import hosts_with_tags
-from pyminuteman.controller.backends.shared_results import OBJECTION, Nodes, VIPVerdict, key_of_result
-from pyminuteman.controller.backends.verdicts import Verdicts
 from pyminuteman.controller.claims.entries import BACKUP, OPTIONS, ClaimTable, encode
 from pyminuteman.controller.claims.entries import CHECK as SHOWN_CHECK
 from pyminuteman.controller.claims.own import SourceSnapshot

@@ -17,7 +17,7 @@ import trio
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.watchers.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.commands import Commands

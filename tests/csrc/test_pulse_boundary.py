@@ -11,11 +11,11 @@ import pytest
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.codec import pack
 from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.driver.pulse import Pulse
+from pyminuteman.membership.driver.transport import NetworkTransport
+from pyminuteman.membership.driver.wire import Payload
 from pyminuteman.membership.messages import Peer, Probe
-from pyminuteman.membership.pulse import Pulse
 from pyminuteman.membership.security.keyring import PlainRing
-from pyminuteman.membership.transport import NetworkTransport
-from pyminuteman.membership.wire import Payload
 from tests.membership.support import make_node
 from tests.support.host_namespaces import own_namespace
 from tests.support.messages import node_id

@@ -18,11 +18,13 @@ except ImportError:  # no wheel for this interpreter or machine: `run` can be ca
     atheris = None
 
 if atheris is None:
-    from pyminuteman.membership import codec, errors, records, stream_session
+    from pyminuteman.membership import codec, errors, records
+    from pyminuteman.membership.driver import stream_session
     from pyminuteman.membership.security import keyring
 else:
     with atheris.instrument_imports(include=["pyminuteman.membership"]):
-        from pyminuteman.membership import codec, errors, records, stream_session
+        from pyminuteman.membership import codec, errors, records
+        from pyminuteman.membership.driver import stream_session
         from pyminuteman.membership.security import keyring
 
 from tests.support.messages import FIXED, node_id, peer, record

@@ -16,7 +16,7 @@ from pyminuteman.health.attempts import attempt, failed, timed_out
 from pyminuteman.health.checks import CheckFailed, CommandCheck, failure_of
 from pyminuteman.health.host_faults import BY_ERRNO, CONNTRACK, NEIGHBOURS_IPV6, Fault, HostFaults, Table, has_lost_packets
 from pyminuteman.health.results import NOT_MADE, Result
-from pyminuteman.node.host_fault_watch import host_fault_problems, watch_host_faults
+from pyminuteman.node.tasks.host_fault_watch import host_fault_problems, watch_host_faults
 
 
 class Host:

@@ -7,8 +7,8 @@ import subprocess
 import pytest
 import trio
 
-from pyminuteman.controller.backends.prober import check_of
-from pyminuteman.controller.backends.probes import Probe
+from pyminuteman.controller.backends.probes.schedule import Probe
+from pyminuteman.controller.backends.watchers.prober import check_of
 from pyminuteman.health.attempts import attempt
 from pyminuteman.health.options import HealthConfig
 from pyminuteman.health.results import Result

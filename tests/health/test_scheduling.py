@@ -10,14 +10,14 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from pyminuteman.api.problems.vips import of_backends
-from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.watchers.prober import Prober
 from pyminuteman.health.attempts import attempt
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target, open_monitor
 from pyminuteman.health.results import Result
 from pyminuteman.health.targets import _AtOtherPort
+from pyminuteman.views.problems.vips import of_backends
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
 from tests.api.double import observation

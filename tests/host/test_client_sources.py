@@ -6,7 +6,7 @@ import pytest
 
 from pyminuteman.config.document import read_config
 from pyminuteman.host.client_sources import Sources, usable_networks
-from pyminuteman.node.kernel_parts import host_settings
+from pyminuteman.node.parts.kernel_parts import host_settings
 
 
 @pytest.mark.parametrize(

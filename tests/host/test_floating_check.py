@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from pyminuteman._system.capabilities import Capability, Privileges
-from pyminuteman.host.doctor import diagnosis
-from pyminuteman.host.doctor.diagnosis import HostCheckOptions
+from pyminuteman.doctor import diagnosis
+from pyminuteman.doctor.diagnosis import HostCheckOptions
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.floating import leases
 from pyminuteman.host.options import HostSettings

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.host.doctor import limits
-from pyminuteman.host.doctor.limits import IPTABLES_MANY_VIPS, check_iptables
+from pyminuteman.doctor import limits
+from pyminuteman.doctor.limits import IPTABLES_MANY_VIPS, check_iptables
 from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine
 from pyminuteman.host.filter.sets import Listed, Parts
 from pyminuteman.host.findings import Finding, Severity

@@ -16,12 +16,12 @@ import trio
 
 from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.addresses import Endpoint, HostPort
-from pyminuteman.host.doctor import clock, diagnosis, limits, network_settings, reach
-from pyminuteman.host.doctor.clock import ClockWatch, check_synchronised
-from pyminuteman.host.doctor.diagnosis import HostCheckOptions
-from pyminuteman.host.doctor.limits import check_conntrack, check_descriptors, check_neighbours, check_ports, connection_rate
-from pyminuteman.host.doctor.managers import check_managers
-from pyminuteman.host.doctor.network_settings import (
+from pyminuteman.doctor import clock, diagnosis, limits, network_settings, reach
+from pyminuteman.doctor.clock import ClockWatch, check_synchronised
+from pyminuteman.doctor.diagnosis import HostCheckOptions
+from pyminuteman.doctor.limits import check_conntrack, check_descriptors, check_neighbours, check_ports, connection_rate
+from pyminuteman.doctor.managers import check_managers
+from pyminuteman.doctor.network_settings import (
     check_bridge,
     check_connection_reuse,
     check_counters,
@@ -29,8 +29,8 @@ from pyminuteman.host.doctor.network_settings import (
     check_uplink_mtu,
     check_vip_networks,
 )
-from pyminuteman.host.doctor.reach import check_contact, check_gossip_port
-from pyminuteman.host.doctor.rights import check_rights
+from pyminuteman.doctor.reach import check_contact, check_gossip_port
+from pyminuteman.doctor.rights import check_rights
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import check_api_socket, check_key_file, check_state_directory
 from pyminuteman.host.findings import Finding, Severity
@@ -206,7 +206,7 @@ def test_the_reverse_path_filter() -> None:
 def test_the_bridge_filter(monkeypatch: pytest.MonkeyPatch) -> None:
     severities = []
     for value in (None, "0", "1"):
-        monkeypatch.setattr("pyminuteman.host.doctor.network_settings.read_sysctl", lambda _name, value=value: value)
+        monkeypatch.setattr("pyminuteman.doctor.network_settings.read_sysctl", lambda _name, value=value: value)
         severities.append(check_bridge().severity)
     assert severities == [OK, OK, INFO]
 
@@ -293,11 +293,11 @@ def test_undo_ignores_unrelated_sysctls_in_the_journal() -> None:
 def test_rights(monkeypatch: pytest.MonkeyPatch, held: Capability, expected: dict[str, Severity]) -> None:
     now = replace(Privileges.now(), effective=1 << held)
     monkeypatch.setattr(Privileges, "now", lambda: now)
-    monkeypatch.setattr("pyminuteman.host.doctor.rights.first_free_port", lambda: 1024)
+    monkeypatch.setattr("pyminuteman.doctor.rights.first_free_port", lambda: 1024)
     for ports, severity in (([8080], WARNING), ([53], ERROR)):
         findings = check_rights(iptables=True, namespaces=True, ports=ports)
         assert {found.id: found.severity for found in findings} == expected | {"rights.net_bind_service": severity}
-    monkeypatch.setattr("pyminuteman.host.doctor.rights.first_free_port", lambda: 0)
+    monkeypatch.setattr("pyminuteman.doctor.rights.first_free_port", lambda: 0)
     least = {found.id: found.severity for found in check_rights()}
     assert least.keys() == {"rights.net_admin", "rights.sys_admin"}
     assert least["rights.sys_admin"] in {OK, INFO}

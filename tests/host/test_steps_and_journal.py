@@ -14,7 +14,7 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.journal import FILE_NAME, Journal, check_journal, namespace_id
 from pyminuteman.host.steps import run_steps, undo_steps
-from pyminuteman.node.namespace_journal import NamespaceJournal
+from pyminuteman.node.parts.namespace_journal import NamespaceJournal
 
 
 @dataclass

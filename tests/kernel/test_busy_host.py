@@ -13,9 +13,9 @@ import pytest
 from benchmarks.busy_host import busy
 from pyminuteman import Destination, ServiceKey
 from pyminuteman.addresses import address_family, format_endpoint
+from pyminuteman.doctor.limits import check_buckets
 from pyminuteman.host import netlink, nfnetlink
 from pyminuteman.host.conntrack import open_netfilter
-from pyminuteman.host.doctor.limits import check_buckets
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.tracked_connections import TrackingBackend
 from pyminuteman.testing.daemon_cluster import DaemonCluster

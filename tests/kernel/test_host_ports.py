@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.host.doctor.host_ports import check_host_ports
+from pyminuteman.doctor.host_ports import check_host_ports
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.sysctls import read_sysctl, write_sysctl

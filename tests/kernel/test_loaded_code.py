@@ -47,15 +47,15 @@ sys.exit(main())
 VIPS = '[[vip]]\nlisten = "tcp://11.0.0.1:80"\n[[vip.backend]]\naddress = "10.0.0.1"\nport = 8080\n'
 OPTIONAL = {
     "dns",
-    "pyminuteman.controller.dns",
+    "pyminuteman.node.tasks.name_server",
     "pyminuteman.controller.floating.election",
     "pyminuteman.controller.floating.keeper",
     "pyminuteman.controller.kernel.namespaces",
     "pyminuteman.host.floating.wire",
     "pyminuteman.host.trace",
-    "pyminuteman.node.floating",
-    "pyminuteman.vips.dns_forwarder",
-    "pyminuteman.vips.dns_server",
+    "pyminuteman.node.tasks.floating",
+    "pyminuteman.dns_server.forwarder",
+    "pyminuteman.dns_server.server",
 }
 UNUSED = {
     "httpx2",
@@ -66,10 +66,10 @@ UNUSED = {
     "pyminuteman.api.client",
     "pyminuteman.cli.status",
     "pyminuteman.etcd",
-    "pyminuteman.host.doctor.diagnosis",
+    "pyminuteman.doctor.diagnosis",
     "pyminuteman.http_client",
     "pyminuteman.kv.etcd",
-    "pyminuteman.node.fake_checks",
+    "pyminuteman.node.parts.fake_checks",
     "pyminuteman.sources.consul",
     "pyminuteman.sources.docker",
     "pyminuteman.sources.kubernetes",
@@ -147,7 +147,7 @@ def test_a_daemon_with_one_vip_file_loads_no_part_that_it_does_not_use(daemon: D
     with daemon.running():
         daemon.operate()
     imported = daemon.imported_by(0)
-    assert {"pyminuteman.sources.file", "pyminuteman.api.metrics"} <= imported, "otherwise nothing was recorded"
+    assert {"pyminuteman.sources.file", "pyminuteman.server.metrics.table"} <= imported, "otherwise nothing was recorded"
     assert not imported & (OPTIONAL | UNUSED)
     assert all(map(find_spec, OPTIONAL | UNUSED)), "a module that has been renamed would never be found"
 

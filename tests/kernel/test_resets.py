@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.controller.backends.records import DEAD_SECONDS
+from pyminuteman.controller.backends.evidence.probe_records import DEAD_SECONDS
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost

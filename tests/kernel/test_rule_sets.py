@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.watchers.prober import Prober
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter import containers
@@ -26,7 +26,7 @@ from pyminuteman.host.journal import Journal
 from pyminuteman.host.options import HostConfig
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service
-from pyminuteman.node import kernel_parts
+from pyminuteman.node.parts import kernel_parts
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, BackendKey

@@ -23,7 +23,6 @@ import pytest
 
 from pyminuteman._system.capabilities import Capability
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.api.routes import _METRICS_SECONDS
 from pyminuteman.host.filter.firewall import takes_raw_sockets
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
@@ -33,6 +32,7 @@ from pyminuteman.host.second_chance.rules import SLOTS
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import ServiceKey
+from pyminuteman.server.routes import _METRICS_SECONDS
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import (
     CONTAINER,

@@ -15,12 +15,12 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint
+from pyminuteman.dns_server.responder import DEFAULT_ZONE, Responder
+from pyminuteman.dns_server.server import DNSServer
 from pyminuteman.ipvs import IPVSTable, Scope
 from pyminuteman.vips.allocation import IPV4_RANGE
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
-from pyminuteman.vips.dns import DEFAULT_ZONE, Responder
-from pyminuteman.vips.dns_server import DNSServer
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.policy import Policy
 from pyminuteman.vips.resolution import Reach

@@ -5,7 +5,8 @@ from __future__ import annotations
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.kv.crdt import State, change
+from pyminuteman.kv.gossip.crdt import State, change
+from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.operations import (
     Add,
     AddElement,
@@ -19,7 +20,6 @@ from pyminuteman.kv.operations import (
     RemoveElement,
     SharedKey,
 )
-from pyminuteman.kv.versions import Actor
 
 EPOCH = 1_700_000_000
 

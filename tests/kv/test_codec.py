@@ -9,10 +9,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from pyminuteman.kv.codec import PAYLOAD_MAX_BYTES, decode, encode
-from pyminuteman.kv.crdt import State
 from pyminuteman.kv.errors import RemoteStoreError
-from pyminuteman.kv.messages import (
+from pyminuteman.kv.gossip.codec import PAYLOAD_MAX_BYTES, decode, encode
+from pyminuteman.kv.gossip.crdt import State
+from pyminuteman.kv.gossip.messages import (
     BUCKETS,
     Buckets,
     Change,

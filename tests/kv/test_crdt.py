@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pyminuteman.kv.crdt import SUM_MAX, Item, State, change, read
 from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError
+from pyminuteman.kv.gossip.crdt import SUM_MAX, Item, State, change, read
+from pyminuteman.kv.gossip.versions import Context, Dot
 from pyminuteman.kv.operations import (
     AMOUNT_MAX,
     Add,
@@ -28,7 +29,6 @@ from pyminuteman.kv.operations import (
     check_key,
     check_operation,
 )
-from pyminuteman.kv.versions import Context, Dot
 from tests.kv.support import actor, histories
 
 

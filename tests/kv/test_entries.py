@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pyminuteman.kv import entries
-from pyminuteman.kv.entries import GAPS_MAX, TOMBSTONES_KEPT, Log, cut
-from pyminuteman.kv.messages import Change, LogPart
+from pyminuteman.kv.gossip import entries
+from pyminuteman.kv.gossip.entries import GAPS_MAX, TOMBSTONES_KEPT, Log, cut
+from pyminuteman.kv.gossip.messages import Change, LogPart
 from tests.kv.support import EPOCH, node
 
 OWNER = node(1)

@@ -39,7 +39,7 @@ def shortly(seconds: float) -> StoreLimits:
 
 def renewed_often(monkeypatch: pytest.MonkeyPatch) -> StoreLimits:
     """A lease that is renewed twice a second, but is too long for a stall of the machine to end it."""
-    monkeypatch.setattr("pyminuteman.kv.etcd_session._KEEP_ALIVES_PER_LEASE", 1200)
+    monkeypatch.setattr("pyminuteman.kv.etcd.session._KEEP_ALIVES_PER_LEASE", 1200)
     return shortly(600)
 
 

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from pyminuteman.addresses import NodeId
 from pyminuteman.etcd.messages import KeyValue
 from pyminuteman.kv.errors import RemoteStoreError
-from pyminuteman.kv.etcd_index import StoreIndex, StoreKeys
-from pyminuteman.kv.etcd_values import encode_value
+from pyminuteman.kv.etcd.index import StoreIndex, StoreKeys
+from pyminuteman.kv.etcd.values import encode_value
 from pyminuteman.kv.operations import SharedKey
 from pyminuteman.kv.store import Entry
 

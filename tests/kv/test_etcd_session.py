@@ -13,8 +13,8 @@ import trio.testing
 from pyminuteman.addresses import NodeId
 from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.etcd.messages import Compare, KeyValue, Put
-from pyminuteman.kv.etcd_index import StoreKeys
-from pyminuteman.kv.etcd_session import EtcdSession
+from pyminuteman.kv.etcd.index import StoreKeys
+from pyminuteman.kv.etcd.session import EtcdSession
 
 
 @pytest.mark.trio

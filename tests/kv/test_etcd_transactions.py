@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.etcd.messages import Delete, Event, KeyValue, Put
-from pyminuteman.kv.etcd_transactions import BYTES_MAX, OPERATIONS_MAX, FencingToken, as_event, cut, size_of
+from pyminuteman.kv.etcd.transactions import BYTES_MAX, OPERATIONS_MAX, FencingToken, as_event, cut, size_of
 
 
 @given(st.lists(st.sampled_from([1, 1000, BYTES_MAX // 3, BYTES_MAX // 2, BYTES_MAX, BYTES_MAX + 1]), max_size=20))

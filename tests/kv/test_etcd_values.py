@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.kv.errors import InvalidOperationError, RemoteStoreError
-from pyminuteman.kv.etcd_values import COUNTER_MAX, changed, decode_value, encode_value
+from pyminuteman.kv.etcd.values import COUNTER_MAX, changed, decode_value, encode_value
 from pyminuteman.kv.operations import (
     Add,
     AddElement,

@@ -17,7 +17,7 @@ import trio.testing
 from pyminuteman.addresses import Endpoint
 from pyminuteman.errors import NoTrioLoop
 from pyminuteman.kv import Add, SharedKey, Store, StoreClosed, open_store
-from pyminuteman.kv.persistence import StoreDatabase
+from pyminuteman.kv.gossip.persistence import StoreDatabase
 from pyminuteman.membership import Membership, open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.support.cancellations import cancelled_at, descriptors

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyminuteman.kv.owner_liveness import OwnerLiveness, Presence
+from pyminuteman.kv.gossip.owner_liveness import OwnerLiveness, Presence
 from tests.kv.support import EPOCH, node
 
 ONE, OTHER = node(1), node(2)

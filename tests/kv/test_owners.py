@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.kv.entries import GAPS_MAX, Log
-from pyminuteman.kv.hashes import bucket_of
-from pyminuteman.kv.messages import BUCKETS, LogPart, LogWant, Row
-from pyminuteman.kv.owners import OwnerTable, Refusal
+from pyminuteman.kv.gossip.entries import GAPS_MAX, Log
+from pyminuteman.kv.gossip.hashes import bucket_of
+from pyminuteman.kv.gossip.messages import BUCKETS, LogPart, LogWant, Row
+from pyminuteman.kv.gossip.owners import OwnerTable, Refusal
 from pyminuteman.kv.store import Entry
 from tests.kv.support import EPOCH, node
 

@@ -16,13 +16,13 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.kv.crdt import State, change
-from pyminuteman.kv.entries import Log
 from pyminuteman.kv.errors import StoreDatabaseError
+from pyminuteman.kv.gossip.crdt import State, change
+from pyminuteman.kv.gossip.entries import Log
+from pyminuteman.kv.gossip.owners import OwnerTable, StoredLog
+from pyminuteman.kv.gossip.persistence import SCHEMA_VERSION, Batch, StoreDatabase
+from pyminuteman.kv.gossip.state_codec import pack_state
 from pyminuteman.kv.operations import Add, AddElement, SharedKey
-from pyminuteman.kv.owners import OwnerTable, StoredLog
-from pyminuteman.kv.persistence import SCHEMA_VERSION, Batch, StoreDatabase
-from pyminuteman.kv.state_codec import pack_state
 from tests.kv.support import EPOCH, actor, node
 from tests.support.tools import missing, needs, root
 
@@ -156,8 +156,8 @@ REFUSING = """
 import os, subprocess, sys
 from pathlib import Path
 from pyminuteman.kv.errors import StoreDatabaseError
-from pyminuteman.kv.owners import StoredLog
-from pyminuteman.kv.persistence import Batch, StoreDatabase
+from pyminuteman.kv.gossip.owners import StoredLog
+from pyminuteman.kv.gossip.persistence import Batch, StoreDatabase
 from tests.kv.support import node
 how, ending, disk = sys.argv[1:]
 path, filler = Path(disk) / "store.db", Path(disk) / "filler"
@@ -235,8 +235,8 @@ def test_an_unwritable_database_is_read_and_written_later(tmp_path: Path, how: s
 WRITER = """
 import sys
 from pathlib import Path
-from pyminuteman.kv.owners import StoredLog
-from pyminuteman.kv.persistence import Batch, StoreDatabase
+from pyminuteman.kv.gossip.owners import StoredLog
+from pyminuteman.kv.gossip.persistence import Batch, StoreDatabase
 from tests.kv.support import node
 database = StoreDatabase(Path(sys.argv[1]))
 version = int(sys.argv[2])
@@ -320,7 +320,7 @@ def test_shared_values_do_not_depend_on_the_write_ahead_log(path: Path) -> None:
 
 
 def test_a_write_does_not_wait_for_a_backup(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.kv.persistence._BUSY_SECONDS", 3600)
+    monkeypatch.setattr("pyminuteman.kv.gossip.persistence._BUSY_SECONDS", 3600)
     with StoreDatabase(path) as database, ThreadPoolExecutor() as pool, closing(sqlite3.connect(path)) as backup:
         backup.execute("BEGIN")
         backup.execute("SELECT * FROM shared").fetchall()

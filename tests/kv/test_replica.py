@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.kv.codec import decode, encode
-from pyminuteman.kv.entries import Log
 from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError, TooManyKeys, ValueTooLarge
+from pyminuteman.kv.gossip.codec import decode, encode
+from pyminuteman.kv.gossip.entries import Log
+from pyminuteman.kv.gossip.messages import Buckets, Change, LogPart, LogWant, Message, Row, Rows, Same, States, Summary, Want
+from pyminuteman.kv.gossip.owner_liveness import Presence
+from pyminuteman.kv.gossip.replica import Replica
+from pyminuteman.kv.gossip.replication import Broadcast, Output, SendTo
 from pyminuteman.kv.lapses import Lapse
-from pyminuteman.kv.messages import Buckets, Change, LogPart, LogWant, Message, Row, Rows, Same, States, Summary, Want
 from pyminuteman.kv.operations import Add, AddElement, Enable, Remove, SharedKey
-from pyminuteman.kv.owner_liveness import Presence
-from pyminuteman.kv.replica import Replica
-from pyminuteman.kv.replication import Broadcast, Output, SendTo
 from pyminuteman.kv.store import Entry, StoreLimits
 from pyminuteman.membership.effects import EpochTaken, LocalStall, MemberDown, MemberLeft, MemberUpdated, PartitionSuspected
 from tests.kv.support import EPOCH, actor, node

@@ -10,14 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyminuteman.kv import state_codec
-from pyminuteman.kv.crdt import Item, State
 from pyminuteman.kv.errors import TooManyKeys, ValueTooLarge
-from pyminuteman.kv.messages import BUCKETS, SharedState
+from pyminuteman.kv.gossip import state_codec
+from pyminuteman.kv.gossip.crdt import Item, State
+from pyminuteman.kv.gossip.messages import BUCKETS, SharedState
+from pyminuteman.kv.gossip.shared import CLOCK_SKEW_MAX_SECONDS, SharedTable, hash_of_key
+from pyminuteman.kv.gossip.state_codec import decode_state, encode_state
+from pyminuteman.kv.gossip.versions import Context, Dot
 from pyminuteman.kv.operations import Add, AddElement, Assign, Disable, Enable, Kind, Remove, RemoveElement, SharedKey
-from pyminuteman.kv.shared import CLOCK_SKEW_MAX_SECONDS, SharedTable, hash_of_key
-from pyminuteman.kv.state_codec import decode_state, encode_state
-from pyminuteman.kv.versions import Context, Dot
 from tests.kv.support import EPOCH, actor, histories, node
 
 NOW = 1_700_000_000.0

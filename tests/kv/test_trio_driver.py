@@ -17,15 +17,15 @@ import trio
 import trio.testing
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.kv.codec import encode
-from pyminuteman.kv.entries import Log
 from pyminuteman.kv.errors import StoreClosed, StoreDatabaseError, StoreUnavailable
-from pyminuteman.kv.messages import Change, LogPart, Same
+from pyminuteman.kv.gossip.codec import encode
+from pyminuteman.kv.gossip.entries import Log
+from pyminuteman.kv.gossip.messages import Change, LogPart, Same
+from pyminuteman.kv.gossip.owners import StoredLog
+from pyminuteman.kv.gossip.persistence import Batch, StoreDatabase
+from pyminuteman.kv.gossip.trio_driver import TOPIC, GossipStore, open_store, presence_of
 from pyminuteman.kv.operations import Add, Enable, SharedKey
-from pyminuteman.kv.owners import StoredLog
-from pyminuteman.kv.persistence import Batch, StoreDatabase
 from pyminuteman.kv.store import Entry, Store, StoreLimits
-from pyminuteman.kv.trio_driver import TOPIC, GossipStore, open_store, presence_of
 from pyminuteman.membership import EpochTaken, Membership, MemberStatus, PartitionSuspected, open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.kv.support import EPOCH, node

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.kv.versions import EMPTY, Actor, Context, Dot, Ranges, Seen
+from pyminuteman.kv.gossip.versions import EMPTY, Actor, Context, Dot, Ranges, Seen
 
 ACTORS = [Actor(NodeId(bytes(15) + bytes([number])), 1) for number in range(3)]
 dots = st.builds(Dot, st.sampled_from(ACTORS), st.integers(1, 8))

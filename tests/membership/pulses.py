@@ -13,16 +13,16 @@ from typing import TypeVar
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.codec import pack, unpack
 from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.driver.pulse import Pulse
+from pyminuteman.membership.driver.transport import NetworkTransport
+from pyminuteman.membership.driver.wire import Event
 from pyminuteman.membership.messages import (
     Message,
     Peer,
     Probe,
     ProbeReply,
 )
-from pyminuteman.membership.pulse import Pulse
 from pyminuteman.membership.security.keyring import Key, Ring
-from pyminuteman.membership.transport import NetworkTransport
-from pyminuteman.membership.wire import Event
 from tests.membership.support import make_node
 from tests.support.messages import node_id
 from tests.support.waiting import PATIENCE_SECONDS, until

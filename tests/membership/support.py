@@ -13,9 +13,9 @@ from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import Effect, Notification, Notify, Received, Send
 from pyminuteman.membership.messages import Message, Peer
-from pyminuteman.membership.node import MembershipNode
+from pyminuteman.membership.protocol.node import MembershipNode
+from pyminuteman.membership.protocol.steps import SetTimer, Step, Timer
 from pyminuteman.membership.records import Record, Version
-from pyminuteman.membership.steps import SetTimer, Step, Timer
 from tests.support.messages import node_id
 
 EPOCH: Final = 1_700_000_000

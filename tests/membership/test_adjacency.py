@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyminuteman.membership.adjacency import AdjacencyTable, Change, bucket_count_for
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.errors import RemoteProtocolError
 from pyminuteman.membership.messages import TableDigest
+from pyminuteman.membership.protocol.adjacency import AdjacencyTable, Change, bucket_count_for
 from pyminuteman.membership.records import EncodedRecord, Record, Version
 from tests.membership.support import CONFIG, EPOCH, ids, make_record, newer, versions
 from tests.support.messages import node_id

@@ -12,9 +12,9 @@ import trio
 import trio.testing
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.membership.bulk import BulkExchange, TokenBuckets
+from pyminuteman.membership.driver.bulk import BulkExchange, TokenBuckets
+from pyminuteman.membership.driver.stream_session import StreamSession
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing, Ring
-from pyminuteman.membership.stream_session import StreamSession
 from pyminuteman.testing.memory_transport import MemoryNetwork, MemoryTransport
 
 KEY = Key(bytes(range(32)))

@@ -12,7 +12,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.membership.census import Census
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import (
     Conflict,
@@ -25,10 +24,10 @@ from pyminuteman.membership.effects import (
     MemberUpdated,
     Send,
 )
-from pyminuteman.membership.members import Member
 from pyminuteman.membership.messages import Probe, RecordRequest, Records, TableDigest, TableSummary
-from pyminuteman.membership.records import EncodedRecord, MemberState, Record, Version
-from pyminuteman.membership.steps import (
+from pyminuteman.membership.protocol.census import Census
+from pyminuteman.membership.protocol.members import Member
+from pyminuteman.membership.protocol.steps import (
     Accused,
     ContactGone,
     DownDue,
@@ -41,7 +40,8 @@ from pyminuteman.membership.steps import (
     Step,
     UnaccusedLoss,
 )
-from pyminuteman.membership.views import ActiveView, Link
+from pyminuteman.membership.protocol.views import ActiveView, Link
+from pyminuteman.membership.records import EncodedRecord, MemberState, Record, Version
 from tests.membership.support import (
     CONFIG,
     EPOCH,

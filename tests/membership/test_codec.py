@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from pyminuteman.addresses import NodeId
 from pyminuteman.membership import codec
 from pyminuteman.membership.codec import PROTOCOL_VERSIONS, STREAM_MAX_BYTES, Unpacked, agree, pack, unpack
-from pyminuteman.membership.decoding import READERS
-from pyminuteman.membership.encoding import CUTTERS, WRITERS
+from pyminuteman.membership.codec.decoding import READERS
+from pyminuteman.membership.codec.encoding import CUTTERS, WRITERS
 from pyminuteman.membership.errors import LocalProtocolError, RemoteProtocolError
 from pyminuteman.membership.messages import (
     Heartbeat,

@@ -11,8 +11,8 @@ import trio
 from pyminuteman._system.lookup import addresses_of
 from pyminuteman.addresses import Endpoint, HostPort, parse_contact
 from pyminuteman.membership import open_membership
-from pyminuteman.membership import trio_driver as driver
-from pyminuteman.membership.contacts import Contacts
+from pyminuteman.membership.driver import trio_driver as driver
+from pyminuteman.membership.driver.contacts import Contacts
 from tests.support.patience import PATIENT_CONFIG
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 

@@ -11,9 +11,15 @@ from hypothesis import strategies as st
 
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import Send
-from pyminuteman.membership.failure_detector import FailureDetector, LocalHealth, RoundTripEstimator, Watch, answer_timeout
 from pyminuteman.membership.messages import DisconnectReason, Heartbeat, IndirectProbe, IndirectReply, Peer, Probe
-from pyminuteman.membership.steps import DeadlineDue, HeartbeatDue, LinkSilent, Step
+from pyminuteman.membership.protocol.failure_detector import (
+    FailureDetector,
+    LocalHealth,
+    RoundTripEstimator,
+    Watch,
+    answer_timeout,
+)
+from pyminuteman.membership.protocol.steps import DeadlineDue, HeartbeatDue, LinkSilent, Step
 from tests.membership.support import CONFIG, START, make_endpoint, make_peer, of_type, reached, said, seeded, sends, timers
 from tests.support.messages import node_id
 

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.membership.priority import be_realtime
-from pyminuteman.membership.pulse import SILENCE_SECONDS
+from pyminuteman.membership.driver.priority import be_realtime
+from pyminuteman.membership.driver.pulse import SILENCE_SECONDS
 from pyminuteman.testing.standstill import SECONDS
 from tests.support.members import NodeProcess
 from tests.support.waiting import until

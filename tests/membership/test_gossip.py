@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyminuteman.membership.gossip import Gossip
 from pyminuteman.membership.messages import Records
+from pyminuteman.membership.protocol.gossip import Gossip
+from pyminuteman.membership.protocol.steps import FlushDue, Step
 from pyminuteman.membership.records import EncodedRecord
-from pyminuteman.membership.steps import FlushDue, Step
 from tests.membership.support import CONFIG, EPOCH, START, make_endpoint, make_peer, sends, timers
 from tests.support.messages import node_id
 

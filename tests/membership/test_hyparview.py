@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import Send
-from pyminuteman.membership.hyparview import HyParView
 from pyminuteman.membership.messages import (
     Disconnect,
     DisconnectReason,
@@ -32,7 +31,8 @@ from pyminuteman.membership.messages import (
     Shuffle,
     ShuffleReply,
 )
-from pyminuteman.membership.steps import JoinDue, LinkLost, LinkMade, RequestDue, SearchDue, ShuffleDue, Step
+from pyminuteman.membership.protocol.hyparview import HyParView
+from pyminuteman.membership.protocol.steps import JoinDue, LinkLost, LinkMade, RequestDue, SearchDue, ShuffleDue, Step
 from tests.membership.support import (
     CONFIG,
     EPOCH,

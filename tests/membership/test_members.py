@@ -15,10 +15,10 @@ from pyminuteman.membership.effects import (
     MemberUp,
     PartitionSuspected,
 )
-from pyminuteman.membership.members import Members
+from pyminuteman.membership.protocol.members import Members
+from pyminuteman.membership.protocol.steps import DownDue, OrphanDue, ReturnDue, Step
+from pyminuteman.membership.protocol.views import ActiveView, Link
 from pyminuteman.membership.records import MemberState
-from pyminuteman.membership.steps import DownDue, OrphanDue, ReturnDue, Step
-from pyminuteman.membership.views import ActiveView, Link
 from tests.membership.support import CONFIG, START, make_boot, make_peer, make_record, newer, timers, told, told_of
 from tests.support.messages import node_id
 

@@ -13,12 +13,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.membership import multicast
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import Delivered
 from pyminuteman.membership.messages import Multicast, MulticastAnnounce, MulticastRequest, PacketId
-from pyminuteman.membership.multicast import MulticastOverlay
-from pyminuteman.membership.steps import AnnounceDue, MissingDue, Step
+from pyminuteman.membership.protocol import multicast
+from pyminuteman.membership.protocol.multicast import MulticastOverlay
+from pyminuteman.membership.protocol.steps import AnnounceDue, MissingDue, Step
 from tests.membership.support import CONFIG, EPOCH, START, make_endpoint, make_peer, reached, said, seeded, sends, timers, told
 from tests.support.messages import node_id
 

@@ -55,7 +55,7 @@ from pyminuteman.membership.messages import (
     TableSummary,
     Unicast,
 )
-from pyminuteman.membership.node import MembershipNode
+from pyminuteman.membership.protocol.node import MembershipNode
 from pyminuteman.membership.records import MemberState, Record
 from tests.membership.support import (
     CONFIG,

@@ -10,6 +10,7 @@ import pytest
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.codec import pack, unpack
+from pyminuteman.membership.driver.wire import Payload
 from pyminuteman.membership.messages import (
     Heartbeat,
     IndirectProbe,
@@ -25,7 +26,6 @@ from pyminuteman.membership.messages import (
     Unicast,
 )
 from pyminuteman.membership.security.keyring import PlainRing
-from pyminuteman.membership.wire import Payload
 from tests.membership.pulses import Setting
 from tests.support.host_namespaces import own_namespace
 from tests.support.messages import node_id
@@ -42,7 +42,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_watchdog")]
 @pytest.fixture
 def no_watchdog(monkeypatch: pytest.MonkeyPatch) -> None:
     """These tests are the loop, and take no events for a long time."""
-    monkeypatch.setattr("pyminuteman.membership.pulse.SILENCE_SECONDS", 3600.0)
+    monkeypatch.setattr("pyminuteman.membership.driver.pulse.SILENCE_SECONDS", 3600.0)
 
 
 @pytest.fixture
@@ -107,7 +107,7 @@ def test_packets_go_again_when_the_buffer_has_drained(lan: Setting) -> None:
 def test_unread_packets_leave_room_for_what_the_loop_must_answer(
     monkeypatch: pytest.MonkeyPatch, size: int, count: int
 ) -> None:
-    monkeypatch.setattr("pyminuteman.membership.pulse.SILENCE_SECONDS", 3600.0)  # however long the sending takes
+    monkeypatch.setattr("pyminuteman.membership.driver.pulse.SILENCE_SECONDS", 3600.0)  # however long the sending takes
     with ExitStack() as stack:
         setting = Setting(stack, lambda: PlainRing(cluster="test"))
         other = setting.neighbour(watched=False)

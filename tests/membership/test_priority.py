@@ -12,9 +12,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from pyminuteman.membership import open_membership, priority
+from pyminuteman.membership import open_membership
+from pyminuteman.membership.driver import priority
+from pyminuteman.membership.driver.priority import be_realtime, reason_of, take_realtime_priority
 from pyminuteman.membership.messages import Probe, ProbeReply
-from pyminuteman.membership.priority import be_realtime, reason_of, take_realtime_priority
 from tests.conftest import ROOT
 from tests.membership.pulses import Setting
 from tests.support.flooded_pulse import flood, has_returned, start
@@ -111,7 +112,7 @@ def test_a_refusal_asks_only_for_what_is_missing(
 def test_the_capability_counts_only_in_the_initial_user_namespace() -> None:
     program = """
 import errno, resource
-from pyminuteman.membership.priority import reason_of
+from pyminuteman.membership.driver.priority import reason_of
 
 resource.setrlimit(resource.RLIMIT_RTPRIO, (0, 0))
 print(reason_of(errno.EPERM))

@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.membership import node_loop
 from pyminuteman.membership.codec import unpack
+from pyminuteman.membership.driver import node_loop
+from pyminuteman.membership.driver.node_loop import NodeLoop
 from pyminuteman.membership.effects import Effect, MemberUp, MemberUpdated, Notify, Send
 from pyminuteman.membership.messages import Probe
-from pyminuteman.membership.node_loop import NodeLoop
 from pyminuteman.membership.security.keyring import PlainRing
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.membership.support import make_node, make_record

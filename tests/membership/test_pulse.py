@@ -25,9 +25,12 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.membership import pulse as pulse_module
 from pyminuteman.membership.codec import pack, unpack
 from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.driver import pulse as pulse_module
+from pyminuteman.membership.driver.pulse import Pulse, options_of
+from pyminuteman.membership.driver.transport import NetworkTransport
+from pyminuteman.membership.driver.wire import Differs, Event, Payload, Silent
 from pyminuteman.membership.errors import KeyringError
 from pyminuteman.membership.messages import (
     DisconnectReason,
@@ -40,11 +43,8 @@ from pyminuteman.membership.messages import (
     RecordRequest,
     Records,
 )
-from pyminuteman.membership.pulse import Pulse, options_of
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing, Ring
 from pyminuteman.membership.security.sealing import COUNTER_MAX
-from pyminuteman.membership.transport import NetworkTransport
-from pyminuteman.membership.wire import Differs, Event, Payload, Silent
 from tests.membership.pulses import CONFIG, HASTY, KEY, LOOPBACK, Neighbour, Setting
 from tests.membership.support import make_record
 from tests.support.messages import node_id

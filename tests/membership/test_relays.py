@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pyminuteman.membership.effects import Send
 from pyminuteman.membership.messages import IndirectProbe, IndirectReply, Probe, ProbeReply
-from pyminuteman.membership.relays import Relays
+from pyminuteman.membership.protocol.relays import Relays
 from tests.membership.support import make_endpoint, make_peer, said
 from tests.support.messages import node_id
 

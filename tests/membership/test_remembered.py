@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.membership.driver.remembered import EXPIRED_MAX, Remembered
 from pyminuteman.membership.effects import MemberDown, MemberLeft, MemberSuspect, MemberUp
 from pyminuteman.membership.records import Record
-from pyminuteman.membership.remembered import EXPIRED_MAX, Remembered
 
 A, B, C = (Record(id=NodeId(name.encode() * 16), epoch=1, version=1, name=name, endpoint=Endpoint("::1", 1)) for name in "abc")
 

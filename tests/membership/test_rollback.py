@@ -18,10 +18,11 @@ import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.kv import GossipStore, open_store
-from pyminuteman.membership import Key, Keyring, Membership, MembershipConfig, open_membership, opening, rollback
+from pyminuteman.membership import Key, Keyring, Membership, MembershipConfig, open_membership
 from pyminuteman.membership.codec import unpack
+from pyminuteman.membership.driver import opening, rollback
+from pyminuteman.membership.driver.rollback import TOPIC, Report, Rollbacks, read_report
 from pyminuteman.membership.messages import Probe, Records, Unicast
-from pyminuteman.membership.rollback import TOPIC, Report, Rollbacks, read_report
 from pyminuteman.membership.security.keyring import PlainRing, Ring
 from pyminuteman.membership.security.replay import BEHIND_MAX, WINDOW, Seen
 from pyminuteman.testing.memory_transport import MemoryNetwork

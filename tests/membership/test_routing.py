@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.membership.adjacency import AdjacencyTable
-from pyminuteman.membership.routing import Reachability, Routes, breadth_first
+from pyminuteman.membership.protocol.adjacency import AdjacencyTable
+from pyminuteman.membership.protocol.routing import Reachability, Routes, breadth_first
 from tests.membership.support import CONFIG, EPOCH, ids, make_record, newer, seeded
 from tests.support.messages import node_id
 

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 import pyminuteman.membership
 from pyminuteman.membership.codec import STREAM_MAX_BYTES, pack, unpack
+from pyminuteman.membership.driver.stream_session import StreamSession
 from pyminuteman.membership.errors import KeyringError, MembershipError, RemoteProtocolError
 from pyminuteman.membership.messages import Heartbeat, Probe, Records
 from pyminuteman.membership.records import EncodedRecord, Record
@@ -24,7 +25,6 @@ from pyminuteman.membership.security import sealing
 from pyminuteman.membership.security.cipher_check import check_cipher
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing
 from pyminuteman.membership.security.sealing import COUNTER_MAX
-from pyminuteman.membership.stream_session import StreamSession
 from tests.support.messages import node_id, peer
 
 A, B = Key(b"a" * 32), Key(b"b" * 32)
@@ -362,7 +362,8 @@ def test_row_7_senders_with_the_key_are_bounded_too(monkeypatch: pytest.MonkeyPa
 
 
 def test_row_7_caches_of_addresses_are_bounded() -> None:
-    from pyminuteman.membership import encoding, records  # noqa: PLC0415 - only their caches
+    from pyminuteman.membership import records  # noqa: PLC0415 - only their caches
+    from pyminuteman.membership.codec import encoding  # noqa: PLC0415 - only their caches
 
     assert records.unpack_endpoint.cache_parameters()["maxsize"] == 4096
     assert encoding._endpoint.cache_parameters()["maxsize"] == 4096

@@ -15,9 +15,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.membership.bulk import BulkExchange
 from pyminuteman.membership.codec import pack, unpack
 from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.driver.bulk import BulkExchange
+from pyminuteman.membership.driver.node_loop import NodeLoop
+from pyminuteman.membership.driver.stream_session import StreamSession
 from pyminuteman.membership.effects import Conflict, Effect, EpochTaken, Received, Send
 from pyminuteman.membership.messages import (
     Heartbeat,
@@ -38,11 +40,9 @@ from pyminuteman.membership.messages import (
     Records,
     TableDigest,
 )
-from pyminuteman.membership.node import MembershipNode
-from pyminuteman.membership.node_loop import NodeLoop
+from pyminuteman.membership.protocol.node import MembershipNode
 from pyminuteman.membership.records import Record
 from pyminuteman.membership.security.keyring import Key, Keyring
-from pyminuteman.membership.stream_session import StreamSession
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.membership.support import (
     EPOCH,

@@ -15,8 +15,8 @@ import pytest
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.membership.driver.state_directory import Identity, SavedMember, StateDirectory
 from pyminuteman.membership.messages import Peer
-from pyminuteman.membership.state_directory import Identity, SavedMember, StateDirectory
 from tests.support.tools import missing, needs, root
 
 NEW = NodeId(bytes(range(16)))
@@ -59,7 +59,7 @@ def test_a_state_directory_is_locked_by_one_process(tmp_path: Path) -> None:
         with pytest.raises(ConfigurationError, match="another process uses this state directory"):
             StateDirectory(tmp_path)
         script = (
-            "from pathlib import Path; from pyminuteman.membership.state_directory import *; "
+            "from pathlib import Path; from pyminuteman.membership.driver.state_directory import *; "
             f"StateDirectory(Path({str(tmp_path)!r}))"
         )
         done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
@@ -145,7 +145,7 @@ def test_a_really_full_disk(tmp_path: Path) -> None:
     mount = ["unshare", "--mount", "sh", "-c"]
     script = (
         "import sys; from pathlib import Path; from pyminuteman.addresses import NodeId; "
-        "from pyminuteman.membership.state_directory import StateDirectory; path = Path(sys.argv[1]); "
+        "from pyminuteman.membership.driver.state_directory import StateDirectory; path = Path(sys.argv[1]); "
         "state = StateDirectory(path); print(state.take_identity(1000, new=NodeId(bytes(16))).epoch); "
         "(path / 'filler').write_bytes(bytes(12288)) if not (path / 'filler').exists() else None; state.close(); "
         "state = StateDirectory(path); print(state.take_identity(500, new=NodeId(bytes(16))).epoch, state.write_failures)"

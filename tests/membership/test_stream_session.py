@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.membership.codec import STREAM_MAX_BYTES
+from pyminuteman.membership.driver.stream_session import FrameReader, StreamSession
 from pyminuteman.membership.errors import LocalProtocolError, RemoteProtocolError
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing
-from pyminuteman.membership.stream_session import FrameReader, StreamSession
 
 A, B = Key(b"a" * 32), Key(b"b" * 32)
 Ring = Keyring | PlainRing

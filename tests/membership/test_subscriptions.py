@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.membership.driver.subscriptions import NotificationInbox, PacketInbox, coalesce
 from pyminuteman.membership.effects import (
     Conflict,
     Delivered,
@@ -27,7 +28,6 @@ from pyminuteman.membership.effects import (
 )
 from pyminuteman.membership.messages import PacketId
 from pyminuteman.membership.records import Record
-from pyminuteman.membership.subscriptions import NotificationInbox, PacketInbox, coalesce
 
 
 def record(node: int, version: int = 1) -> Record:

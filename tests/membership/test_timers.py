@@ -8,8 +8,8 @@ from math import inf
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyminuteman.membership.steps import FlushDue, RequestDue, SearchDue, Timer
-from pyminuteman.membership.timers import TimerHeap
+from pyminuteman.membership.protocol.steps import FlushDue, RequestDue, SearchDue, Timer
+from pyminuteman.membership.protocol.timers import TimerHeap
 
 
 def as_set(_timer: Timer, due: float) -> float:

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.membership.transport import NetworkTransport, Transport
+from pyminuteman.membership.driver.transport import NetworkTransport, Transport
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -15,9 +15,9 @@ import trio
 from pyminuteman._system import local_addresses
 from pyminuteman.addresses import IPV4, IPV6, Endpoint
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.membership import priority, transport
-from pyminuteman.membership.priority import Priority, allow_realtime, be_realtime, take_realtime_priority
-from pyminuteman.membership.transport import NetworkTransport
+from pyminuteman.membership.driver import priority, transport
+from pyminuteman.membership.driver.priority import Priority, allow_realtime, be_realtime, take_realtime_priority
+from pyminuteman.membership.driver.transport import NetworkTransport
 from tests.support.waiting import PATIENCE_SECONDS
 
 LOOPBACK = Endpoint("127.0.0.1", 0)

@@ -34,11 +34,11 @@ from pyminuteman.membership import (
     open_membership,
 )
 from pyminuteman.membership.codec import pack
+from pyminuteman.membership.driver.state_directory import StateDirectory
+from pyminuteman.membership.driver.stream_session import StreamSession
 from pyminuteman.membership.effects import Send
 from pyminuteman.membership.messages import Heartbeat, Multicast, PacketId, Peer, Records
 from pyminuteman.membership.security.keyring import PlainRing
-from pyminuteman.membership.state_directory import StateDirectory
-from pyminuteman.membership.stream_session import StreamSession
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.support.memory_cluster import CONTACT, Cluster, a_cluster
 from tests.support.virtual_time import on_virtual_clock

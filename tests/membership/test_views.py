@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyminuteman.membership.views import ActiveView, Link, PassiveView
+from pyminuteman.membership.protocol.views import ActiveView, Link, PassiveView
 from tests.membership.support import EPOCH, make_boot, make_peer, seeded
 from tests.support.messages import node_id
 

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from pyminuteman.membership import LocalProtocolError, NoContactAnswered, open_membership
+from pyminuteman.membership.driver.failed_joins import FailedJoins
+from pyminuteman.membership.driver.subscriptions import PacketInbox
 from pyminuteman.membership.effects import Delivered
-from pyminuteman.membership.failed_joins import FailedJoins
-from pyminuteman.membership.subscriptions import PacketInbox
 from pyminuteman.testing.memory_transport import MemoryTransport
 from tests.membership.hosts import endpoint, running_hosts
 from tests.membership.support import make_peer

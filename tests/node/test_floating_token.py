@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.membership import Key
-from pyminuteman.node.arguments import read_arguments
+from pyminuteman.node.startup.arguments import read_arguments
 from pyminuteman.node.token import Token
 
 TOKEN = Token((Key.generate(),), ("127.0.0.1:1",), {"host.floating": ["10.0.0.100"]}, has_docker=False)

@@ -52,7 +52,7 @@ from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from pathlib import Path
 from pyminuteman import MinutemanError, open_node
-from pyminuteman.membership.state_directory import StateDirectory
+from pyminuteman.membership.driver.state_directory import StateDirectory
 from pyminuteman.testing.etcd_server import free_ports
 from pyminuteman.testing.fake_kernel import FakeKernel
 

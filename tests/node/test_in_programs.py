@@ -16,7 +16,8 @@ import pytest
 
 from pyminuteman import VIP, Backend, open_node
 from pyminuteman.errors import NoTrioLoop
-from pyminuteman.membership import BlockingMembership, HostNotReady, Membership, Stream, open_membership, state_directory
+from pyminuteman.membership import BlockingMembership, HostNotReady, Membership, Stream, open_membership
+from pyminuteman.membership.driver import state_directory
 from pyminuteman.node import BlockingNode, Node
 from pyminuteman.testing.fake_kernel import FakeKernel
 

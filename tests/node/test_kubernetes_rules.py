@@ -12,7 +12,7 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.node.composition import policy_of, reader_of, sources
+from pyminuteman.node.parts.composition import policy_of, reader_of, sources
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from tests.support.kubernetes_clusters import block
 

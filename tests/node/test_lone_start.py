@@ -30,7 +30,7 @@ async def test_it_waits_only_if_it_remembers_a_member_or_may_have_lost_its_state
         return open_node(name=name, bind=own, contacts=[own], kernel=kernel, state_directory=tmp_path / directory)
 
     monkeypatch.setattr(Membership, "wait_joined", wait_joined)
-    monkeypatch.setattr("pyminuteman.node.composition.ALONE_SECONDS", 0.0)
+    monkeypatch.setattr("pyminuteman.node.parts.composition.ALONE_SECONDS", 0.0)
     async with first_host("new", "state"):
         pass
     with IPVSTable(scope=Scope.everything(), backend=kernel) as table:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.kv import Enable, SharedKey
-from pyminuteman.node import operator_sources
+from pyminuteman.node.tasks import operator_sources
 from pyminuteman.sources import kinds
 from pyminuteman.sources.base import SourceState
 from tests.support.node.pushed_sources import FLAG, PUSH, WEB, accepted, daemon, refused, texts

@@ -17,7 +17,7 @@ def served(node):
 
 
 async def test_edits_take_effect_with_the_addresses_from_before_the_restart(tmp_path, monkeypatch):
-    monkeypatch.setattr("pyminuteman.node.composition.ALONE_SECONDS", 0.0)
+    monkeypatch.setattr("pyminuteman.node.parts.composition.ALONE_SECONDS", 0.0)
     resolver, path = Resolver(monkeypatch, {"web": ["10.9.0.1"]}), tmp_path / "web.toml"
     text = f'health.check = ""\nsource = [{{ name = "files", place = "file:{path}" }}]'
     path.write_text('[[vip]]\nlisten = "tcp://11.0.0.1:80"\nbackend = ["web", "typo", "10.9.0.7"]\n')

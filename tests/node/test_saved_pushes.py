@@ -38,8 +38,8 @@ OLD, NEW = document(1), document(2)
 
 @pytest.fixture(autouse=True)
 def no_wait_for_neighbours(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.node.composition.ALONE_SECONDS", 0.0)
-    monkeypatch.setattr("pyminuteman.node.saved_pushes._RETRY_SECONDS", 0.1)
+    monkeypatch.setattr("pyminuteman.node.parts.composition.ALONE_SECONDS", 0.0)
+    monkeypatch.setattr("pyminuteman.node.tasks.saved_pushes._RETRY_SECONDS", 0.1)
 
 
 @asynccontextmanager

@@ -19,7 +19,7 @@ from pyminuteman.config.load import all_remarks
 from pyminuteman.controller.status.reader import vip_verdicts
 from pyminuteman.health.checks import CheckFailed, CommandCheck
 from pyminuteman.node.node import parts_of
-from pyminuteman.plain.fields import Invalid
+from pyminuteman.parsing.fields import Invalid
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing.fake_kernel import FakeKernel
 from tests.support.cli.dumps import (

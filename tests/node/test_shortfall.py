@@ -10,8 +10,8 @@ from pyminuteman.controller.status.snapshot import Faults, RunnerStatus
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Counters, Rates, Scope, Service, ServiceStatistics
 from pyminuteman.node.errors import NotBalanced
-from pyminuteman.node.shortfall import shortfall
 from pyminuteman.sources.base import SourceProblem, SourceState, SourceStatus
+from pyminuteman.views.not_balanced import shortfall
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName

@@ -11,7 +11,7 @@ import trio
 
 from pyminuteman.ipvs import KernelError, Rates, ServiceKey
 from pyminuteman.ipvs.traffic_history import TrafficHistory
-from pyminuteman.node.traffic_watch import watch_traffic
+from pyminuteman.node.tasks.traffic_watch import watch_traffic
 from tests.support.virtual_time import on_virtual_clock, running
 
 WEB = ServiceKey.tcp("11.0.0.1", 80)

@@ -10,8 +10,8 @@ import trio
 import trio.testing
 
 from pyminuteman._system.state_files import spare_of, write_state
-from pyminuteman.node import unsaved
-from pyminuteman.node.unsaved import UnsavedFiles
+from pyminuteman.node.tasks import unsaved
+from pyminuteman.node.tasks.unsaved import UnsavedFiles
 from tests.support.waiting import until_async
 
 

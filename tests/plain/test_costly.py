@@ -9,9 +9,9 @@ import pytest
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs import parse_table
-from pyminuteman.plain.costly import has_too_many_values
-from pyminuteman.plain.positions import json_lines
-from pyminuteman.plain.text import key_in_text, parse
+from pyminuteman.parsing.limits import has_too_many_values
+from pyminuteman.parsing.positions import json_lines
+from pyminuteman.parsing.text import key_in_text, parse
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_document, parse_vip
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from pyminuteman.ipvs import Persistence, ServiceFlags
 from pyminuteman.ipvs.service import flag_names, flags_of, plain_persistence
-from pyminuteman.plain.fields import Invalid, Place, as_table, choice, closest, get, number, place_text, seconds, short
-from pyminuteman.plain.ipvs_words import read_flags, read_persistence
+from pyminuteman.parsing.fields import Invalid, Place, as_table, choice, closest, get, number, place_text, seconds, short
+from pyminuteman.parsing.ipvs_words import read_flags, read_persistence
 from tests.support.tools import needs_digit_limit
 
 HERE: Place = ("service", 3)

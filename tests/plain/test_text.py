@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.plain.text import decode, key_with_line, lines_of, parse
+from pyminuteman.parsing.text import decode, key_with_line, lines_of, parse
 from tests.support.tools import needs_digit_limit
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import format_address
-from pyminuteman.plain import typed
+from pyminuteman.parsing import typed
 
 LARGE = 10**30
 

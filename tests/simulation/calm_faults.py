@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.controller.backends import probes, rule
+from pyminuteman.controller.backends import rule
+from pyminuteman.controller.backends.probes import schedule
 from pyminuteman.vips import choice
 from pyminuteman.vips.choice import Candidate, Trouble
 from pyminuteman.vips.resolution import Reach, Resolution
@@ -30,9 +31,9 @@ def suspicion_is_proof(patch: pytest.MonkeyPatch) -> None:
 
 def probes_are_impatient(patch: pytest.MonkeyPatch) -> None:
     """A probe has a fixed timeout, and hears no late answer."""
-    right = probes.Probes._probe
-    patch.setattr(probes.Probes, "_probe", lambda *given: right(*given)._replace(timeout_seconds=probes.QUICK_SECONDS))
-    patch.setattr(probes.Probes, "record_late", lambda *_: False)
+    right = schedule.Probes._probe
+    patch.setattr(schedule.Probes, "_probe", lambda *given: right(*given)._replace(timeout_seconds=schedule.QUICK_SECONDS))
+    patch.setattr(schedule.Probes, "record_late", lambda *_: False)
 
 
 def doubts_have_no_limit(patch: pytest.MonkeyPatch) -> None:

@@ -11,8 +11,8 @@ from pyminuteman import VIP, Backend
 from pyminuteman.controller import departures
 from pyminuteman.controller.claims import absences
 from pyminuteman.controller.operators import drain_reports, leftovers
-from pyminuteman.membership import remembered
-from pyminuteman.node import address_list
+from pyminuteman.membership.driver import remembered
+from pyminuteman.node.tasks import address_list
 from tests.controller.fleet import DAY, complaints, names, open_fleet
 from tests.controller.kernel_rig import WEB, vip
 from tests.support.controller.cluster_steps import ANN, all_have

@@ -13,11 +13,12 @@ import pytest
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import probes, rule
-from pyminuteman.controller.backends.check_targets import CheckTargets
+from pyminuteman.controller.backends import rule
+from pyminuteman.controller.backends.checks.targets import CheckTargets
+from pyminuteman.controller.backends.grading.view import DecisionView
+from pyminuteman.controller.backends.probes import schedule
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import Steering
-from pyminuteman.controller.backends.view import DecisionView
 from pyminuteman.controller.claims.absences import Absences
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.yielding import Yielding
@@ -78,8 +79,8 @@ FAULTS: dict[str, tuple[object, str, object, int]] = {
     "a source that cannot be read wants nothing": (SPEECH, "_retained", lambda *_: [], 0),
     "a daemon that begins forgets who was out": (Steering, "_inherit", lambda *_: True, 0),
     "the daemon's death is the host's": (rule, "grade_host", _by_gossip_alone, 9),
-    "a dead host is drained for ever": (probes, "DEAD_SECONDS", 1e9, 11),
-    "a pause cuts connections": (probes, "DEAD_SECONDS", 1.0, 11),
+    "a dead host is drained for ever": (schedule, "DEAD_SECONDS", 1e9, 11),
+    "a pause cuts connections": (schedule, "DEAD_SECONDS", 1.0, 11),
     "a backend returns with its host": (DecisionView, "doubt", lambda *_: None, 0),
     "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 0),
     "another node's report is a verdict": (rule, "_of_report", lambda *_: Trouble.UNHEALTHY, 29),

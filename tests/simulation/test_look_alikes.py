@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.controller.backends import comparison, laggards
+from pyminuteman.controller.backends.evidence import comparison
+from pyminuteman.controller.backends.watchers import laggards
 from pyminuteman.host.second_chance import sampling
 from pyminuteman.testing.simulation import sampling_host
 from pyminuteman.testing.simulation.look_alikes import KINDS, run_seed

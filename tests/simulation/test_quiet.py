@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.membership.effects import MemberStatus
-from pyminuteman.membership.node import MembershipNode
+from pyminuteman.membership.protocol.node import MembershipNode
 from pyminuteman.testing.simulation import Simulation
 
 

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.controller.backends import hearing, vip_verdicts
+from pyminuteman.controller.backends.checks import vip_verdicts
+from pyminuteman.controller.backends.grading import hearing
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.testing.simulation.returns import OF_DAEMONS, OF_MACHINES, Absence, Database, run, run_seed
 from pyminuteman.testing.simulation.story import Story

@@ -10,7 +10,7 @@ from itertools import chain
 
 import pytest
 
-from pyminuteman.kv.messages import Change, LogPart
+from pyminuteman.kv.gossip.messages import Change, LogPart
 from pyminuteman.kv.operations import AddElement, RemoveElement
 from pyminuteman.testing.checkers.stores import NoEntryComesBack, ReplicasAgree
 from pyminuteman.testing.simulation.bounds import Bounds

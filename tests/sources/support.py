@@ -11,8 +11,8 @@ from typing import Any, Final
 import pytest
 import trio
 
-from pyminuteman.sources import address_cache
 from pyminuteman.sources.base import Source, SourceState, SourceStatus
+from pyminuteman.sources.host_names import address_cache
 from tests.support.waiting import PATIENCE_SECONDS
 
 __all__ = [

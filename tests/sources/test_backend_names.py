@@ -7,15 +7,15 @@ import json
 import pytest
 import trio
 
-from pyminuteman.api.problems import node as node_problems
 from pyminuteman.cli.vips.views import format_vips
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.status.snapshot import RunnerStatus
-from pyminuteman.sources.address_cache import Answer
-from pyminuteman.sources.backend_names import BackendNames
 from pyminuteman.sources.base import SourceStatus
 from pyminuteman.sources.file import FileSource
-from pyminuteman.sources.name_moves import NameMoves
+from pyminuteman.sources.host_names.address_cache import Answer
+from pyminuteman.sources.host_names.backend_names import BackendNames
+from pyminuteman.sources.host_names.name_moves import NameMoves
+from pyminuteman.views.problems import node as node_problems
 from pyminuteman.vips.model import Backend, BackendKey
 from tests.api.double import observation
 from tests.sources.support import Resolver

@@ -9,11 +9,11 @@ import trio
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpOptions
-from pyminuteman.sources import address_cache
 from pyminuteman.sources.consul import source as consul_module
 from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
+from pyminuteman.sources.host_names import address_cache
+from pyminuteman.sources.host_names.this_host import introduce
 from pyminuteman.sources.options import parse_source
-from pyminuteman.sources.this_host import introduce
 from pyminuteman.testing import consul_double
 from pyminuteman.testing.consul_double import ConsulDouble
 from tests.sources.consul_sources import PATIENCE, TAG, consul, following, settled, shown, source_of

@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.check_targets import default_target
+from pyminuteman.controller.backends.checks.targets import default_target
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.targets import Forbidden
 from pyminuteman.ipvs.service import Protocol

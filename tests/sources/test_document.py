@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.ipvs import ForwardingMethod, Persistence, Protocol, ServiceFlags
-from pyminuteman.plain import ipvs_words
+from pyminuteman.parsing import ipvs_words
 from pyminuteman.sources import document as module
 from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.document import (

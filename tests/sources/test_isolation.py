@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from pyminuteman import VIP, Backend, HealthCheck, VIPSettings
-from pyminuteman.controller.backends.check_targets import checks_of_vip
+from pyminuteman.controller.backends.checks.targets import checks_of_vip
 from pyminuteman.controller.claims.sources import PublishOptions
 from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.options import SourceHealthConfig

@@ -12,8 +12,9 @@ import pytest
 from pyminuteman import ConfigurationError, open_node
 from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.node import NotBalanced, composition
-from pyminuteman.node.arguments import read_arguments
+from pyminuteman.node import NotBalanced
+from pyminuteman.node.parts import composition
+from pyminuteman.node.startup.arguments import read_arguments
 from pyminuteman.sources.options import KINDS, parse_source, register
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel

@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.host_names.this_host import introduce
 from pyminuteman.sources.mesos import marathon as marathon_module
 from pyminuteman.sources.mesos.marathon import MarathonOptions, MarathonSource
 from pyminuteman.sources.sse import EventDecoder
-from pyminuteman.sources.this_host import introduce
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.marathon_double import MarathonDouble, open_marathon_double
 from pyminuteman.vips.model import VIPName

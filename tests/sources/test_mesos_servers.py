@@ -9,8 +9,8 @@ import trio
 from trio.testing import MockClock
 
 from pyminuteman.http_client import HttpError, HttpOptions
-from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, parse_json
+from pyminuteman.sources.host_names.address_cache import HostAddresses
 from pyminuteman.sources.mesos.outage import OutageStatus, withdraw_when_silent
 from pyminuteman.sources.mesos.servers import Servers
 from pyminuteman.testing.http_double import Fault

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 import trio
 
-from pyminuteman.sources import address_cache
-from pyminuteman.sources.address_cache import Answer, HostAddresses
-from pyminuteman.sources.name_changes import NameChanges
+from pyminuteman.sources.host_names import address_cache
+from pyminuteman.sources.host_names.address_cache import Answer, HostAddresses
+from pyminuteman.sources.host_names.name_changes import NameChanges
 from tests.sources.support import Resolver
 from tests.support.virtual_time import on_virtual_clock, running
 

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from pyminuteman._system.local_addresses import is_assigned
-from pyminuteman.sources.address_cache import Answer
 from pyminuteman.sources.file import FileSource
-from pyminuteman.sources.own_name import is_own_name, own_answer
+from pyminuteman.sources.host_names.address_cache import Answer
+from pyminuteman.sources.host_names.own_name import is_own_name, own_answer
 from tests.sources.support import Resolver
 from tests.support.sources.named_backends import WEB, addresses, state_of
 

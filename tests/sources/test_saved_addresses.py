@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from pyminuteman.sources.file import FileSource
-from pyminuteman.sources.saved_addresses import SavedAddresses, read_addresses
+from pyminuteman.sources.host_names.saved_addresses import SavedAddresses, read_addresses
 from tests.sources.support import Resolver
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
@@ -63,7 +63,7 @@ async def test_a_damaged_file_is_logged_and_replaced(tmp_path, caplog, content):
 
 
 async def test_a_failure_to_save_is_reported_until_a_later_attempt_succeeds(tmp_path, monkeypatch):
-    monkeypatch.setattr("pyminuteman.sources.saved_addresses._RETRY_SECONDS", 0.01)
+    monkeypatch.setattr("pyminuteman.sources.host_names.saved_addresses._RETRY_SECONDS", 0.01)
     saved = loaded(tmp_path / "later" / "saved")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(saved.run)

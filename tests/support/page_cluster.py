@@ -11,7 +11,7 @@ from msgspec import convert, to_builtins
 
 from pyminuteman import __version__
 from pyminuteman.api import schema
-from pyminuteman.api.summary import counts_if_many
+from pyminuteman.views.summary import counts_if_many
 
 STARTED_AT = datetime.now(UTC) - timedelta(minutes=10)
 HOSTILE_SCRIPT = "globalThis.harmed=1"

@@ -11,8 +11,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from pyminuteman.api.auth import CONTENT_SECURITY_POLICY
-from pyminuteman.api.page import WebPage
+from pyminuteman.server.auth import CONTENT_SECURITY_POLICY
+from pyminuteman.server.page import WebPage
 from tests.support.page_cluster import PageCluster
 
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from pyminuteman.plain.fields import Invalid
+from pyminuteman.parsing.fields import Invalid
 from pyminuteman.vips.check_document import plain_check, read_check
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 from pyminuteman.vips.model import Backend, InvalidVIPError, VIPSettings

@@ -16,10 +16,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from pyminuteman.dns_server.responder import DEFAULT_ZONE, Responder, ZoneConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.desired import NameRecord
-from pyminuteman.vips.dns import DEFAULT_ZONE, Responder, ZoneConfig
 
 DCOS = "l4lb.thisdcos.directory"
 CONFIG = ZoneConfig(aliases=(DCOS,), nameserver_addresses=("198.51.100.1", "fd01:d::1"))
@@ -421,7 +421,7 @@ def test_a_cached_answer_differs_only_in_its_id() -> None:
 
 
 def test_the_answer_cache_is_bounded_and_skips_large_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.vips.dns._ANSWERS_MAX", 16)
+    monkeypatch.setattr("pyminuteman.dns_server.responder._ANSWERS_MAX", 16)
     on = responder()
     for number in range(20):
         ask(query(f"a{number}.{DEFAULT_ZONE}", "A"), on=on)

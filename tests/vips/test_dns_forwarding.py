@@ -8,8 +8,8 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.vips import dns_server
-from pyminuteman.vips.dns_forwarder import may_forward
+from pyminuteman.dns_server import server as dns_server
+from pyminuteman.dns_server.forwarder import may_forward
 from tests.support.dns.forwarding import ask, forwarding
 from tests.support.dns.serving import FOO, serving
 

@@ -10,9 +10,9 @@ import dns.message
 import pytest
 import trio
 
-from pyminuteman.vips import dns_server
-from pyminuteman.vips.dns_forwarder import Forwarder
-from pyminuteman.vips.resolv_conf import ResolverSettings, read_resolv_conf
+from pyminuteman.dns_server import server as dns_server
+from pyminuteman.dns_server.forwarder import Forwarder
+from pyminuteman.dns_server.resolv_conf import ResolverSettings, read_resolv_conf
 from tests.support.dns.forwarding import CONTAINER, ask, forwarding
 from tests.support.dns.serving import FOO, serving
 from tests.support.waiting import PATIENCE_SECONDS, until_async

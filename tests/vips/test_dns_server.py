@@ -17,11 +17,11 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint
+from pyminuteman.dns_server.responder import DEFAULT_ZONE, Responder
+from pyminuteman.dns_server.server import DNSServer, ServerLimits
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.testing.network_namespace import fresh_network_namespace
 from pyminuteman.vips.desired import NameRecord
-from pyminuteman.vips.dns import DEFAULT_ZONE, Responder
-from pyminuteman.vips.dns_server import DNSServer, ServerLimits
 from tests.support.dns.serving import FOO, HERE, SECONDS, serving
 from tests.support.tools import needs, root, tool
 from tests.support.waiting import until, until_async
@@ -275,7 +275,7 @@ async def test_a_busy_udp_port_is_reported() -> None:
 
 
 async def test_another_port_is_chosen_if_udp_is_busy(monkeypatch: pytest.MonkeyPatch) -> None:
-    from pyminuteman.vips import dns_server  # noqa: PLC0415 - to be patched
+    from pyminuteman.dns_server import server as dns_server  # noqa: PLC0415 - to be patched
 
     bind, refusals = dns_server._bind_one, [2]
 

@@ -43,7 +43,7 @@ def file_remarks(config: Configuration, draft: Path | None = None) -> tuple[list
     local_kinds = {source.kind for source in config.sources if kind_of(source.kind).is_path}
     if not local_kinds and draft is None:
         return [], []
-    from pyminuteman.node.rehearsal import rehearse, rehearse_draft  # noqa: PLC0415 - slow to import
+    from pyminuteman.node.dry_run import rehearse, rehearse_draft  # noqa: PLC0415 - slow to import
 
     if draft is not None:
         return rehearse_draft(config, draft)

@@ -11,9 +11,9 @@ from typing import Any, Final
 from pyminuteman.addresses import HostPort
 from pyminuteman.config.load import all_remarks, load_config
 from pyminuteman.config.settings import Configuration
+from pyminuteman.doctor.diagnosis import HostCheckOptions
+from pyminuteman.doctor.reach import is_own
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.doctor.diagnosis import HostCheckOptions
-from pyminuteman.host.doctor.reach import is_own
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.setup import HostSettings
 

@@ -18,9 +18,9 @@ from pyminuteman.cli.application import Application
 from pyminuteman.cli.doctor.config import check_configuration
 from pyminuteman.cli.dump.collector import Absent, Part, limited
 from pyminuteman.config.settings import Configuration
+from pyminuteman.doctor import diagnosis
+from pyminuteman.doctor.diagnosis import HostCheckOptions
 from pyminuteman.errors import ConfigurationError, MinutemanError
-from pyminuteman.host.doctor import diagnosis
-from pyminuteman.host.doctor.diagnosis import HostCheckOptions
 from pyminuteman.host.tools import find, run
 
 PROC: Final = Path("/proc")

@@ -14,7 +14,7 @@ from pyminuteman.cli.kernel_table.files import FORMATS
 from pyminuteman.cli.kernel_table.scopes import parse_scope
 from pyminuteman.cli.options import Verb
 from pyminuteman.ipvs import IPVSError, ServiceKey
-from pyminuteman.plain.ipvs_words import PROTOCOLS
+from pyminuteman.parsing.ipvs_words import PROTOCOLS
 
 file_argument = click.argument("path", metavar="FILE|-", type=click.Path(allow_dash=True))
 file_format = click.option(

@@ -32,8 +32,8 @@ from pyminuteman.ipvs import (
     TableBackend,
 )
 from pyminuteman.ipvs.backend import missing_schedulers
-from pyminuteman.plain.fields import Invalid
-from pyminuteman.plain.ipvs_words import check_port
+from pyminuteman.parsing.fields import Invalid
+from pyminuteman.parsing.ipvs_words import check_port
 
 _SHOWN = 40
 """Operations shown on a terminal before the prompt: a screenful. Files and pipes get all."""

@@ -23,8 +23,8 @@ from pyminuteman.ipvs import (
 )
 from pyminuteman.ipvs.destination import CHECKSUM_NAMES
 from pyminuteman.ipvs.validation import U32_MAX
-from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, short, tables
-from pyminuteman.plain.ipvs_words import (
+from pyminuteman.parsing.fields import Invalid, Place, as_table, choice, get, ip_address, number, short, tables
+from pyminuteman.parsing.ipvs_words import (
     FORWARD_WORDS,
     FORWARDS,
     PERSISTENCE_KEYS,

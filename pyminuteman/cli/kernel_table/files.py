@@ -16,9 +16,9 @@ from pyminuteman.cli.kernel_table.scopes import parse_scope
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs import Destination, OutsideScope, Scope, Service, ServiceKey, parse_table
 from pyminuteman.ipvs.ipvsadm_parser import is_rule
-from pyminuteman.plain.fields import Invalid, Place
-from pyminuteman.plain.positions import closest_line
-from pyminuteman.plain.text import decode, key_in_text, lines_of, parse
+from pyminuteman.parsing.fields import Invalid, Place
+from pyminuteman.parsing.positions import closest_line
+from pyminuteman.parsing.text import decode, key_in_text, lines_of, parse
 
 FORMATS: Final = ("toml", "json", "ipvsadm")
 _EXTENSIONS: Final = {".toml": "toml", ".json": "json", ".rules": "ipvsadm", ".ipvsadm": "ipvsadm"}

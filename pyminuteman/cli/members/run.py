@@ -26,6 +26,8 @@ from pyminuteman.cli import exit_codes
 from pyminuteman.cli.terminal import clean, err
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.membership.config import MembershipConfig
+from pyminuteman.membership.driver.opening import open_membership
+from pyminuteman.membership.driver.trio_driver import Membership
 from pyminuteman.membership.effects import (
     Conflict,
     LocalStall,
@@ -39,11 +41,9 @@ from pyminuteman.membership.effects import (
     PartitionSuspected,
 )
 from pyminuteman.membership.errors import InsecureError, KeyringError
-from pyminuteman.membership.opening import open_membership
 from pyminuteman.membership.records import Record
 from pyminuteman.membership.security.key_file import load_key_entries, revoked_in
 from pyminuteman.membership.security.keyring import Keyring, load_key_file
-from pyminuteman.membership.trio_driver import Membership
 
 _EVENTS: Final[dict[type[Any], str]] = {
     MemberUp: "up",

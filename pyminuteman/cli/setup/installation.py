@@ -23,10 +23,11 @@ from pyminuteman.cli.setup import floating, machine, texts
 from pyminuteman.cli.terminal import clean, out
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
+from pyminuteman.dns_server.resolv_conf import read_resolv_conf
+from pyminuteman.doctor.limits import timeout_above
+from pyminuteman.doctor.reach import check_dns_port, probe_tcp
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.announcements import VIPAddresses
-from pyminuteman.host.doctor.limits import timeout_above
-from pyminuteman.host.doctor.reach import check_dns_port, probe_tcp
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.interfaces.survey import global_addresses
@@ -35,8 +36,7 @@ from pyminuteman.ipvs import IPVSError, IPVSTable, IPVSUnavailableError, Scope
 from pyminuteman.membership.security.key_file import load_key_file, save_key_file
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.node.token import Token, shared_settings
-from pyminuteman.plain.fields import Invalid, place_text
-from pyminuteman.vips.resolv_conf import read_resolv_conf
+from pyminuteman.parsing.fields import Invalid, place_text
 
 _HOST_DNS: Final = "127.0.0.153"
 """For a host without containers. systemd-resolved has 127.0.0.53 and 127.0.0.54, and other resolvers 127.0.0.1."""

@@ -30,7 +30,7 @@ from pyminuteman.host.masquerading import found_masquerading
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Scope, Snapshot
 from pyminuteman.ipvs.shrinkage import shrinkage
 from pyminuteman.sources.base import Source
-from pyminuteman.sources.saved_addresses import SavedAddresses
+from pyminuteman.sources.host_names.saved_addresses import SavedAddresses
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 

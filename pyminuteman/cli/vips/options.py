@@ -11,7 +11,7 @@ import click
 from pyminuteman.addresses import canonical_address
 from pyminuteman.cli.options import Seconds, Verb
 from pyminuteman.errors import MinutemanError
-from pyminuteman.plain.fields import Invalid
+from pyminuteman.parsing.fields import Invalid
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.options import parse_source
 from pyminuteman.sources.tags import setting

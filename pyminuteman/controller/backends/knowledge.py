@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from pyminuteman.controller.backends.comparison import Lag
+from pyminuteman.controller.backends.evidence.comparison import Lag
+from pyminuteman.controller.backends.evidence.shared_results import Nodes, Pair, VIPVerdict
 from pyminuteman.controller.backends.rule import Gossip
-from pyminuteman.controller.backends.shared_results import Nodes, Pair, VIPVerdict
 from pyminuteman.health.monitor import Health
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey

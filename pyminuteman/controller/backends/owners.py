@@ -22,7 +22,7 @@ from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.ipvs import Protocol
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.membership.effects import MemberStatus
-from pyminuteman.membership.members import Member
+from pyminuteman.membership.protocol.members import Member
 from pyminuteman.vips.desired import DesiredTable
 
 PREFIX: Final = "addresses/"

@@ -9,7 +9,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.knowledge import HostNews
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.membership.effects import MemberStatus
-from pyminuteman.membership.members import Member
+from pyminuteman.membership.protocol.members import Member
 from pyminuteman.membership.records import Record
 
 _GOSSIP: Final = {

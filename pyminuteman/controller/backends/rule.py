@@ -16,8 +16,8 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.comparison import Lag
-from pyminuteman.controller.backends.records import BackendProbes
+from pyminuteman.controller.backends.evidence.comparison import Lag
+from pyminuteman.controller.backends.evidence.probe_records import BackendProbes
 from pyminuteman.health.results import Result
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.resolution import Reach

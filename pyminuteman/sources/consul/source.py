@@ -28,7 +28,6 @@ from urllib.parse import quote
 import trio
 
 from pyminuteman.http_client import HttpClient, HttpOptions, without_secrets
-from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, Source, SourceProblem, SourceState, SourceStatus, feeding
 from pyminuteman.sources.consul.answers import (
@@ -44,9 +43,10 @@ from pyminuteman.sources.consul.halted import HaltedInstances
 from pyminuteman.sources.consul.options import CONSISTENCIES, WAIT_MAX_SECONDS, ConsulOptions
 from pyminuteman.sources.consul.queries import Queries, Query
 from pyminuteman.sources.consul.services import assemble
+from pyminuteman.sources.host_names.address_cache import HostAddresses
+from pyminuteman.sources.host_names.this_host import ThisHost
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.sources.tags import is_claimed
-from pyminuteman.sources.this_host import ThisHost
 
 SERVICES_MAX: Final = 128
 """Limit on watched services: each holds a connection, and an agent allows 200 per client (http_max_conns_per_client)."""

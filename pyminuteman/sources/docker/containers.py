@@ -27,8 +27,8 @@ from typing import Any, Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.plain import typed
-from pyminuteman.plain.ipvs_words import PROTOCOLS
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.ipvs_words import PROTOCOLS
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.docker.labels import has_claims
 from pyminuteman.sources.lenient_json import address, labels, number, port, rows, table, text

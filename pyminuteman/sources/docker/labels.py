@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.plain.fields import short
+from pyminuteman.parsing.fields import short
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.sources.labels import LabelPlace, LabelReader

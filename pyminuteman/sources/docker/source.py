@@ -35,7 +35,6 @@ from pyminuteman.addresses import WILDCARDS
 from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse, without_secrets
-from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import (
     LatestState,
@@ -65,6 +64,7 @@ from pyminuteman.sources.docker.outline import outline_of
 from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.sources.docker.pid_file import PidFile
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
+from pyminuteman.sources.host_names.address_cache import HostAddresses
 from pyminuteman.sources.lenient_json import address, table
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.model import BackendKey

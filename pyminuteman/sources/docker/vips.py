@@ -23,9 +23,9 @@ from typing import Final, NamedTuple
 from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import WILDCARDS, format_endpoint
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.plain import typed
-from pyminuteman.plain.fields import short
-from pyminuteman.plain.ipvs_words import PROTOCOLS
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.fields import short
+from pyminuteman.parsing.ipvs_words import PROTOCOLS
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.docker.containers import Binding, Container, Phase, PortKey
 from pyminuteman.sources.docker.labels import LabelGroup, Listen, read_labels, shown

@@ -15,7 +15,7 @@ from enum import IntEnum
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from pyminuteman.ipvs.service import Persistence, Protocol
-from pyminuteman.plain.ipvs_words import PROTOCOLS
+from pyminuteman.parsing.ipvs_words import PROTOCOLS
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.lenient_json import address, number, port, rows, table, text
 from pyminuteman.vips.model import VIPKey

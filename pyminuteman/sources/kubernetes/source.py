@@ -21,9 +21,9 @@ import trio
 from pyminuteman._util.urls import hide_secrets
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.ipvs.service import ServiceFlags
-from pyminuteman.plain import typed
-from pyminuteman.plain.fields import Invalid
-from pyminuteman.plain.ipvs_words import read_flags
+from pyminuteman.parsing import typed
+from pyminuteman.parsing.fields import Invalid
+from pyminuteman.parsing.ipvs_words import read_flags
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, Source, SourceState, SourceStatus, feeding
 from pyminuteman.sources.kubernetes.access import Access, KubeconfigAccess, ServerAccess, default_kubeconfigs, pod_access

@@ -16,13 +16,13 @@ import trio
 
 from pyminuteman.http_client import HttpOptions, without_secrets
 from pyminuteman.sources.base import LatestState, SourceProblem, SourceState, feeding
+from pyminuteman.sources.host_names.this_host import ThisHost
 from pyminuteman.sources.mesos.outage import OutageStatus, check_agent, check_times
 from pyminuteman.sources.mesos.roster import Roster
 from pyminuteman.sources.mesos.servers import Servers
 from pyminuteman.sources.mesos.tasks import Task, TaskMemory, TaskPhase
 from pyminuteman.sources.mesos.vips import vips_of
 from pyminuteman.sources.options import SourceSpec
-from pyminuteman.sources.this_host import ThisHost
 from pyminuteman.vips.model import VIPSettings
 
 _log = logging.getLogger("pyminuteman.sources")

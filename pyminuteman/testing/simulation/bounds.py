@@ -1,6 +1,6 @@
 """The time bounds that the checkers enforce, computed from the protocol's constants.
 
-Pure. The formulas follow the rules at the top of :mod:`pyminuteman.membership.failure_detector`.
+Pure. The formulas follow the rules at the top of :mod:`pyminuteman.membership.protocol.failure_detector`.
 With ``B`` the longest pause between heartbeats, ``t`` an answer's timeout, ``d`` the slowest datagram, ``w`` how late a
 timer may fire:
 

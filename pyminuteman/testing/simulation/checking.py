@@ -9,8 +9,8 @@ from math import inf
 from random import Random
 from typing import Final, NamedTuple
 
-from pyminuteman.controller.backends.probes import Probe, Probes
-from pyminuteman.controller.backends.running_checks import CheckKey
+from pyminuteman.controller.backends.checks.running import CheckKey
+from pyminuteman.controller.backends.probes.schedule import Probe, Probes
 from pyminuteman.health.attempts import _STALL_FRACTION
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.hysteresis import Hysteresis
@@ -52,7 +52,7 @@ def _reason(result: Result | None) -> str:
 
 
 class Prober:
-    """A stand-in for :class:`~pyminuteman.controller.backends.prober.Prober`, on the machine at ``address``."""
+    """A stand-in for :class:`~pyminuteman.controller.backends.watchers.prober.Prober`, on the machine at ``address``."""
 
     def __init__(self, probes: Probes, machines: Machines, address: str) -> None:
         self._probes = probes

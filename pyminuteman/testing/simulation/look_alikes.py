@@ -18,7 +18,7 @@ from math import exp, inf, log
 from statistics import median
 from typing import Final
 
-from pyminuteman.controller.backends.comparison import PAUSE_MAX_SECONDS
+from pyminuteman.controller.backends.evidence.comparison import PAUSE_MAX_SECONDS
 from pyminuteman.testing.simulation.balancing import Outcome
 from pyminuteman.testing.simulation.calm_vips import happens
 from pyminuteman.testing.simulation.conversations import FAULTS, PROTOCOLS, Server, Talk, converse

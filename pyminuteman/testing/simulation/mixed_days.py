@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from pyminuteman.controller.kernel.stale_flows import FlowChanges
+from pyminuteman.controller.second_chance.stale_flows import FlowChanges
 from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.testing.simulation.calm_days import OUTSIDE, SETTLED_SECONDS, Day
 from pyminuteman.testing.simulation.calm_vips import DrawnVIP

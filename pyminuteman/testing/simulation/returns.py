@@ -17,8 +17,8 @@ from itertools import product
 from random import Random
 from typing import Final
 
-from pyminuteman.controller.backends.records import Gateway
-from pyminuteman.controller.backends.witnesses import Routes
+from pyminuteman.controller.backends.evidence.probe_records import Gateway
+from pyminuteman.controller.backends.probes.witnesses import Routes
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ServiceKey

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from multiprocessing import get_context
 from pathlib import Path
 
-from pyminuteman.membership.census import LINKS_BATCH_SECONDS
 from pyminuteman.membership.effects import MemberDown, MemberSuspect, MemberUp, Notification
+from pyminuteman.membership.protocol.census import LINKS_BATCH_SECONDS
 from pyminuteman.testing.checkers import EVERY_CHECKER, Checker
 from pyminuteman.testing.checkers.checker import unsettled_of
 from pyminuteman.testing.simulation.bounds import Bounds

@@ -11,9 +11,9 @@ from typing import Final
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.knowledge import Knowledge, LocalNews
-from pyminuteman.controller.backends.laggards import Laggards
-from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.watchers.laggards import Laggards
 from pyminuteman.host.second_chance.packets import Segment
 from pyminuteman.ipvs import Destination
 from pyminuteman.testing.simulation.seeds import seeded

@@ -16,10 +16,10 @@ from collections import OrderedDict
 from copy import copy
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.membership.adjacency import AdjacencyTable
-from pyminuteman.membership.census import Census
-from pyminuteman.membership.node import MembershipNode
-from pyminuteman.membership.routing import Reachability, Routes, breadth_first
+from pyminuteman.membership.protocol.adjacency import AdjacencyTable
+from pyminuteman.membership.protocol.census import Census
+from pyminuteman.membership.protocol.node import MembershipNode
+from pyminuteman.membership.protocol.routing import Reachability, Routes, breadth_first
 from pyminuteman.testing.simulation.layered import Layered
 from pyminuteman.testing.simulation.process import Process
 

@@ -12,15 +12,15 @@ from random import Random
 from typing import Final
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.kv.codec import decode, encode
-from pyminuteman.kv.crdt import State
-from pyminuteman.kv.entries import Log
-from pyminuteman.kv.messages import BUCKETS
+from pyminuteman.kv.gossip.codec import decode, encode
+from pyminuteman.kv.gossip.crdt import State
+from pyminuteman.kv.gossip.entries import Log
+from pyminuteman.kv.gossip.messages import BUCKETS
+from pyminuteman.kv.gossip.replica import Replica
+from pyminuteman.kv.gossip.replication import Broadcast, Output
+from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.operations import Add, AddElement, Enable, Operation, Remove, RemoveElement, SharedKey
-from pyminuteman.kv.replica import Replica
-from pyminuteman.kv.replication import Broadcast, Output
 from pyminuteman.kv.store import StoreLimits
-from pyminuteman.kv.versions import Actor
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import (
     Delivered,
@@ -30,7 +30,7 @@ from pyminuteman.membership.effects import (
     Received,
 )
 from pyminuteman.membership.messages import Peer
-from pyminuteman.membership.node import MembershipNode
+from pyminuteman.membership.protocol.node import MembershipNode
 from pyminuteman.membership.records import Record
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.world import Simulation

@@ -37,7 +37,7 @@ GOODBYE_PAUSE_SECONDS = 0.04
 
 
 class CoreFactory(Protocol):
-    """A factory of a node's core, usually :class:`~pyminuteman.membership.node.MembershipNode` itself."""
+    """A factory of a node's core, usually :class:`~pyminuteman.membership.protocol.node.MembershipNode` itself."""
 
     def __call__(self, me: Record, *, config: MembershipConfig, rng: random.Random, wall_offset: float) -> Core: ...
 
@@ -266,6 +266,6 @@ def _codec_wire(config: MembershipConfig) -> Wire:
 
 
 def _real_core() -> CoreFactory:
-    from pyminuteman.membership.node import MembershipNode  # noqa: PLC0415 - likewise
+    from pyminuteman.membership.protocol.node import MembershipNode  # noqa: PLC0415 - likewise
 
     return MembershipNode

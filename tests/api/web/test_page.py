@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 from msgspec import convert
 
 from pyminuteman.api import schema
-from pyminuteman.api.assets import load_assets
-from pyminuteman.api.auth import CONTENT_SECURITY_POLICY
-from pyminuteman.api.page import ROWS_MAX, TEXT_MAX, WebPage, counted, natural, sanitize
 from pyminuteman.controller.event_log import KINDS
+from pyminuteman.server.assets import load_assets
+from pyminuteman.server.auth import CONTENT_SECURITY_POLICY
+from pyminuteman.server.page import ROWS_MAX, TEXT_MAX, WebPage, counted, natural, sanitize
 from tests.support.page_cluster import HOSTILE, PageCluster
 
 AT = datetime(2026, 11, 26, 10, 31, 30, tzinfo=UTC)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from pyminuteman.api.answers import dump_chunks
-from pyminuteman.api.problems import problems
-from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.status.snapshot import Observation
+from pyminuteman.server.answers import dump_chunks
+from pyminuteman.views.problems import problems
+from pyminuteman.views.vips import backends_view
 
 
 def texts(kind: str, seen: Observation) -> list[str]:

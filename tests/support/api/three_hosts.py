@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from pyminuteman.api import schema
-from pyminuteman.api.views import status_view
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import Member, MemberStatus
+from pyminuteman.views.node import status_view
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName

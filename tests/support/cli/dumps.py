@@ -31,5 +31,5 @@ def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     (proc / "sys/net/ipv4/vs").mkdir(parents=True)
     (proc / "sys/net/ipv4/vs/conntrack").write_text("1\n")
     monkeypatch.setattr(dump_parts, "PROC", proc)
-    monkeypatch.setattr("pyminuteman.host.doctor.diagnosis.examine", lambda _check_options: [])
+    monkeypatch.setattr("pyminuteman.doctor.diagnosis.examine", lambda _check_options: [])
     return proc

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import trio
 
-from pyminuteman.api.targets import find_node_to_forget
 from pyminuteman.ipvs import ServiceKey
+from pyminuteman.views.targets import find_node_to_forget
 from tests.controller.kernel_rig import WEB, vip
 from tests.controller.virtual_cluster import Cluster, Node, open_cluster
 from tests.support.waiting import until_async

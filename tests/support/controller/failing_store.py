@@ -10,7 +10,7 @@ import trio
 from pyminuteman import HealthCheck
 from pyminuteman.health.checks import CheckFailed, HTTPCheck
 from pyminuteman.kv import StoreUnavailable
-from pyminuteman.kv.trio_driver import GossipStore
+from pyminuteman.kv.gossip.trio_driver import GossipStore
 from tests.controller.virtual_cluster import HOST
 
 CHECK = HealthCheck("http", port=8008, path="/ready")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyminuteman._util.pieces import at_once
-from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
+from pyminuteman.controller.backends.checks.targets import CheckTargets, ListedVIPs
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.sources.base import SourceState

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import KernelTable
 from pyminuteman.controller.claims.entries import ClaimTable, encode
@@ -14,10 +14,10 @@ from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.kv.entries import Log
-from pyminuteman.kv.replica import Replica
+from pyminuteman.kv.gossip.entries import Log
+from pyminuteman.kv.gossip.replica import Replica
+from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.store import Changes, StoreLimits
-from pyminuteman.kv.versions import Actor
 from pyminuteman.testing.simulation.balancers import ReplicaReader
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.claims import Claim

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.watchers.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.commands import Commands

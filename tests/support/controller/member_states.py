@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.effects import MemberStatus
-from pyminuteman.membership.members import Member
+from pyminuteman.membership.protocol.members import Member
 from pyminuteman.membership.records import MemberState, Record
 
 ALIVE, SUSPECT, DOWN, LEFT, UNHEARD = (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
-from pyminuteman.controller.backends.laggards import Laggards
+from pyminuteman.controller.backends.watchers.laggards import Laggards
 from pyminuteman.host.second_chance.packets import Segment, SegmentKind
 from pyminuteman.vips.model import VIP, VIPKey
 from tests.controller.backends import WEB, Host, web

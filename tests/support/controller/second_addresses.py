@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
-from pyminuteman.node.address_list import AddressList
+from pyminuteman.node.tasks.address_list import AddressList
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.kernel_rig import WEB
 from tests.controller.virtual_cluster import Cluster, Node, open_cluster

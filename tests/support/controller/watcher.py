@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from pyminuteman._util.pieces import at_once
-from pyminuteman.controller.backends.check_targets import ListedVIPs
-from pyminuteman.controller.backends.running_checks import Guards
+from pyminuteman.controller.backends.checks.running import Guards
+from pyminuteman.controller.backends.checks.targets import ListedVIPs
 from pyminuteman.controller.backends.steering import Steering
 from pyminuteman.health.checks import CommandCheck
 from pyminuteman.health.monitor import Health

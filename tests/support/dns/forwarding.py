@@ -11,10 +11,10 @@ import dns.rcode
 import trio
 
 from pyminuteman.addresses import Endpoint
+from pyminuteman.dns_server.forwarder import Forwarder
+from pyminuteman.dns_server.responder import Responder, ZoneConfig
+from pyminuteman.dns_server.server import DNSServer
 from pyminuteman.vips.desired import NameRecord
-from pyminuteman.vips.dns import Responder, ZoneConfig
-from pyminuteman.vips.dns_forwarder import Forwarder
-from pyminuteman.vips.dns_server import DNSServer
 from tests.support.dns.serving import serving
 from tests.support.waiting import PATIENCE_SECONDS
 

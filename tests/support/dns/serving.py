@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 import trio
 
 from pyminuteman.addresses import Endpoint
+from pyminuteman.dns_server.responder import DEFAULT_ZONE, Responder
+from pyminuteman.dns_server.server import DNSServer, ServerLimits
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.desired import NameRecord
-from pyminuteman.vips.dns import DEFAULT_ZONE, Responder
-from pyminuteman.vips.dns_server import DNSServer, ServerLimits
 from tests.support.waiting import PATIENCE_SECONDS
 
 FOO = f"foo.marathon.{DEFAULT_ZONE}"

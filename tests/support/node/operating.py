@@ -8,10 +8,10 @@ from functools import partial
 import pytest
 import trio
 
-from pyminuteman.api.application import open_api
 from pyminuteman.api.options import ApiOptions
 from pyminuteman.config.description import describe
 from pyminuteman.node.node import parts_of
+from pyminuteman.server.application import open_api
 from tests.cli.conftest import Console
 from tests.support.host_namespaces import own_namespace
 

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import trio
 
-from pyminuteman.api.problems import problems
 from pyminuteman.config.load import load_config
 from pyminuteman.kv import SharedKey
 from pyminuteman.node import open_node
 from pyminuteman.node.node import Parts, parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.views.problems import problems
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 
 WEB = VIP(VIPKey.tcp("11.0.0.1", 80), (Backend("10.0.0.5", 8080),))

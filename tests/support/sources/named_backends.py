@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from pyminuteman.sources.address_cache import Answer
-from pyminuteman.sources.backend_names import BackendNames
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.file import read_text_as
+from pyminuteman.sources.host_names.address_cache import Answer
+from pyminuteman.sources.host_names.backend_names import BackendNames
 
 WEB = {"listen": "tcp://11.0.0.1:80"}
 FAILED = Answer(failure="Name or service not known")

@@ -1,0 +1,48 @@
+"""Recognises backends that fail a VIP's check only because they have another role, as a replica has. Pure.
+
+This changes no traffic. It keeps a healthy primary with its replicas from being reported as a problem.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+
+from pyminuteman._util.verdict import Verdict
+from pyminuteman.controller.backends.evidence.shared_results import Pair, VIPVerdict
+from pyminuteman.ipvs import Protocol
+from pyminuteman.vips.desired import DesiredTable
+
+
+def of_other_vips(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> frozenset[Pair]:
+    """The backends that fail one VIP's check and pass another's, where one of the two says that the wrong backend matters."""
+    found: set[Pair] = set()
+    for vip, key in _with_verdict(verdicts, Verdict.BAD):
+        for other in table.vips_with(key):
+            if verdicts.get((other, key), VIPVerdict()).verdict is not Verdict.GOOD:
+                continue
+            if table.vips[vip].settings.refuses or table.vips[other].settings.refuses:
+                found.add((vip, key))
+    return frozenset(found)
+
+
+def possible_replicas(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> set[Pair]:
+    """The failing backends of the TCP VIPs that look like a primary's: they refuse when all fail, and one backend passes.
+
+    Such a backend is a replica if it accepts connections.
+    """
+    failing = _with_verdict(verdicts, Verdict.BAD)
+    if not failing:
+        return set()
+    passing = Counter(vip for vip, _ in _with_verdict(verdicts, Verdict.GOOD))
+    found: set[Pair] = set()
+    for vip, key in failing:
+        if vip.protocol is not Protocol.TCP or passing[vip] != 1:
+            continue
+        if table.vips[vip].settings.refuses:
+            found.add((vip, key))
+    return found
+
+
+def _with_verdict(verdicts: Mapping[Pair, VIPVerdict], verdict: Verdict) -> list[Pair]:
+    return [pair for pair, found in verdicts.items() if found.verdict is verdict]

@@ -1,0 +1,51 @@
+"""Finds and asks the gateway that can show that this host's link towards a silent host works."""
+
+from __future__ import annotations
+
+import socket
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from pyminuteman.addresses import GOSSIP_PORT
+from pyminuteman.controller.backends.evidence.probe_records import Gateway
+from pyminuteman.health.checks import CheckFailed, TCPCheck
+from pyminuteman.host.interfaces import gateways
+
+_LOOK_SECONDS: Final = 0.05
+
+
+def gateway_towards(address: str) -> Gateway | None:
+    """The gateway on the device that leads to an address. One on another device says nothing about this link."""
+    device, router = gateways.next_hop(address)
+    if device is None:
+        return None
+    if router is not None:
+        return Gateway(router, device, is_on_the_way=True)
+    for family in (socket.AF_INET, socket.AF_INET6):  # both use the same link
+        if router := gateways.gateway_of(device, family):
+            return Gateway(router, device, is_on_the_way=False)
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayCheck:
+    """A check that passes when a gateway answers a new question for its hardware address or, if none can be put, a SYN."""
+
+    address: str
+    device: int
+
+    async def run(self) -> None:
+        try:
+            gateways.ask(self.address, self.device)
+            while not gateways.has_answered(self.address, self.device):  # noqa: ASYNC110 - it is rare, and has a deadline
+                await trio.sleep(_LOOK_SECONDS)
+        except OSError:  # its entry is static, or the kernel is older than 5.0
+            await self._knock()
+
+    async def _knock(self) -> None:
+        try:
+            await TCPCheck(self.address, GOSSIP_PORT, refusal_passes=True, half_open=True).run()
+        except OSError as error:
+            raise CheckFailed(f"the gateway {self.address} cannot be asked: {error}") from None

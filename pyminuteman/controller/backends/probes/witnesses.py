@@ -1,0 +1,87 @@
+"""Chooses the machines whose answers show that this host's link towards a silent host works, and has them probed. Pure.
+
+They are the gateway and a few hosts of TCP backends. These probes say nothing against a backend.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Iterator
+from functools import cache
+from typing import Final, NamedTuple
+
+from pyminuteman.controller.backends.evidence.probe_records import Gateway, HostProbes
+from pyminuteman.controller.backends.evidence.shared_results import Pair
+from pyminuteman.controller.backends.probes.schedule import Probes
+from pyminuteman.ipvs import Protocol
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import BackendKey
+
+_HOSTS_MAX: Final = 8
+
+
+class Routes(NamedTuple):
+    """How this process reaches other hosts. If its routes are not the clients', probes only confirm its own checks."""
+
+    source_for: Callable[[str], str | None] = lambda _address: None  # the address from which it reaches another
+    gateway_for: Callable[[str], Gateway | None] = lambda _address: None  # the gateway on the device that leads there
+    are_those_of_clients: bool = True  # false in another network namespace
+
+
+class Witnesses:
+    """The witnesses of one host. ``probed`` has the names under which the last :meth:`ask` has them probed."""
+
+    def __init__(self, table: DesiredTable, probes: Probes, routes: Routes) -> None:
+        self.probed: set[str] = set()
+        self._routes = routes
+        self._table = table
+        self._probes = probes
+
+    def ask(
+        self, silent: Iterable[str], members: Container[str], troubled: Container[Pair], now: float
+    ) -> dict[str, list[HostProbes]]:
+        """Return the probes of the witnesses for each silent address. The ``troubled`` backends are the last choice."""
+        self.probed = set()
+        source_for = cache(self._routes.source_for)
+        hosts: dict[str | None, list[HostProbes]] = {}
+        witnesses = {}
+        for address in silent:
+            source = source_for(address)
+            if source not in hosts:
+                # Neither a container nor a further address of this host may speak for the network.
+                elsewhere = (key for key in self._backends(troubled) if key.address != source)
+                hosts[source] = self._ask_hosts((key for key in elsewhere if source_for(key.address) == source), now)
+            # When a second network loses its route, the default route takes over, with another source address.
+            is_peer = address in members and source in self._table.own_addresses
+            witnesses[address] = hosts[source] + self._ask_gateway(address, now, is_peer=is_peer)
+        return witnesses
+
+    def _ask_gateway(self, address: str, now: float, *, is_peer: bool) -> list[HostProbes]:
+        gateway = self._routes.gateway_for(address)
+        if gateway is None:
+            return []
+        if gateway.is_on_the_way and not is_peer:
+            return []  # it also answers while its uplink is away
+        self.probed.add(gateway.name)
+        return [self._probes.gateway(gateway, now)]
+
+    def _ask_hosts(self, backends: Iterable[BackendKey], now: float) -> list[HostProbes]:
+        asked: dict[str, HostProbes] = {}
+        for key in backends:
+            asked[key.address] = self._probes.hosts.get(key.address) or self._probes.host(key, (), now)
+            if len(asked) == _HOSTS_MAX:
+                break
+        self.probed.update(asked)
+        return list(asked.values())
+
+    def _backends(self, troubled: Container[Pair]) -> Iterator[BackendKey]:
+        """The TCP backends on other hosts, beginning with those that are most likely to answer."""
+        last = []
+        for vip in self._table.vips.values():
+            for backend in vip.backends if vip.key.protocol is Protocol.TCP else ():
+                if not self._table.own_addresses.isdisjoint((backend.address, backend.agent)):
+                    continue
+                if (vip.key, backend.key) in troubled:
+                    last.append(backend.key)
+                else:
+                    yield backend.key
+        yield from last

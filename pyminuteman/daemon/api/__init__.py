@@ -1,1 +1,0 @@
-"""The old import path of :mod:`pyminuteman.api`, kept for compatibility."""

@@ -1,0 +1,156 @@
+"""Reads sources once and applies the policy to their VIPs, without starting a node."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from pyminuteman.config.checks import UNREAD, Remark
+from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.claims.own import claim_entries, claims_of
+from pyminuteman.controller.claims.room import reserve_of
+from pyminuteman.controller.options import SourceConfig
+from pyminuteman.node.parts import composition as make
+from pyminuteman.sources.backend_rows import other_family
+from pyminuteman.sources.base import Source, SourceState, awaits_lookups
+from pyminuteman.sources.file import FileSource, paths_read
+from pyminuteman.sources.host_names.this_host import introduce
+from pyminuteman.views.problems.vips import explain_refusal
+from pyminuteman.views.problems.wording import LISTED_MAX
+from pyminuteman.vips.check_files import closed_to_service
+from pyminuteman.vips.model import VIP
+
+_READ_SECONDS: Final = 120.0
+"""The largest files take a minute on a busy host."""
+_LOOKUP_SECONDS: Final = 10.0
+_POLL_SECONDS: Final = 0.3
+"""A little more than a state waits for its host names."""
+
+
+def rehearse(config: Configuration, kinds: Collection[str]) -> tuple[list[Remark], list[Remark]]:
+    """The mistakes in a node's sources of these kinds, and warnings about them. It blocks."""
+    mistakes: list[Remark] = []
+    warnings: list[Remark] = []
+    entries = 0
+    for index, source in enumerate(config.sources):
+        if source.kind not in kinds:
+            continue
+        key, reader = f"source[{index}]", make.reader_of(source)
+        state = _read(config, reader)
+        if state is None:
+            (warnings if _is_missing(reader) else mistakes).append(Remark(key, _unread(reader)))
+            continue
+        entries += _count_entries(config, source, state)
+        mistakes += _remarks(key, _mistakes(config, source, state))
+        warnings += _remarks(key, _warnings(state, paths_read(reader) if isinstance(reader, FileSource) else ()), "warnings")
+    return mistakes, [*warnings, *_beyond_cap(config, entries)]
+
+
+def rehearse_draft(config: Configuration, draft: Path) -> tuple[list[Remark], list[Remark]]:
+    """Like :func:`rehearse`, for a file that is not in place yet.
+
+    It counts as a part of the file source in whose directory it lies, or else of the first one.
+    """
+    sources = [source for source in config.sources if source.kind == "file"]
+    if not sources:
+        return [Remark("draft", 'no source reads VIP files; add a [[source]] with place = "file:/etc/minuteman/vips.d"')], []
+    reader = FileSource(draft)
+    state = _read(config, reader)
+    if state is None:
+        return [Remark("draft", _unread(reader))], []
+    source = next((source for source in sources if _reads(source, reader.path.parent)), sources[0])
+    warnings = _remarks("draft", _warnings(state, ()), "warnings") + _beyond_cap(config, _count_entries(config, source, state))
+    return _remarks("draft", _mistakes(config, source, state)), warnings
+
+
+def _reads(source: SourceConfig, directory: Path) -> bool:
+    reader = make.reader_of(source)
+    return isinstance(reader, FileSource) and reader.path == directory
+
+
+def _read(config: Configuration, reader: Source) -> SourceState | None:
+    node = config.node
+    introduce(reader, lambda: ((node.advertise or node.bind).address, *node.addresses), node.name)
+    return trio.run(_first_state, reader)
+
+
+def _is_missing(reader: Source) -> bool:
+    """The files may be installed later, or be on the host that the configuration is meant for."""
+    if not isinstance(reader, FileSource):
+        return True  # nothing tells why another kind has no state
+    try:
+        return not reader.path.exists()
+    except OSError:  # this user may not look
+        return False
+
+
+def _count_entries(config: Configuration, source: SourceConfig, state: SourceState) -> int:
+    if source.publish == "none":
+        return 0
+    own = {(config.node.advertise or config.node.bind).address, *config.node.addresses}
+    claims = claims_of(
+        source.name, state.vips, node="", own_addresses=own, publish=source.publish, vouch=False, standing=lambda _: ()
+    )
+    return len(claim_entries(claims).entries)
+
+
+def _beyond_cap(config: Configuration, entries: int) -> list[Remark]:
+    limits = config.store.limits
+    cap, name = min((limits.own_keys_max, "own_keys_max"), (limits.entries_max, "entries_max"))
+    if entries < cap - reserve_of(cap):
+        return []
+    text = (
+        f"the VIP files need {entries:,} entries of the store, and this cap of {cap:,} leaves little or no room. "
+        "Some VIPs or backends may be left out, so raise it on all nodes"
+    )
+    return [Remark(f"store.limits.{name}", text)]
+
+
+def _unread(reader: Source) -> str:
+    return f"{UNREAD}: {reader.status.reason or 'no answer in time'}"
+
+
+def _mistakes(config: Configuration, source: SourceConfig, state: SourceState) -> list[str]:
+    policy, hosts = make.policy_of(config), {config.node.bind.address, *config.node.addresses}
+    vouch = make.vouch_of(config, source)
+    # The names may resolve only on the host that the files are meant for. The VIP's own address can be judged anyway.
+    unresolved = [VIP(key) for key in dict.fromkeys(name.vip for name in state.host_names) if key in state.unknown]
+    vips = [*state.vips, *unresolved]
+    claims = claims_of(source.name, vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ())
+    invalid = [str(problem) for problem in state.problems if problem.kind == "invalid"]
+    return [*invalid, *_of_other_family(vips), *map(explain_refusal, policy.judge(claims, hosts).refusals)]
+
+
+def _of_other_family(vips: Iterable[VIP]) -> Iterator[str]:
+    for vip in vips:
+        for backend in vip.backends:
+            if isinstance(vip.key.host, str) and (":" in backend.address) != (":" in vip.key.host):
+                yield other_family(vip.key, backend.address)
+
+
+def _warnings(state: SourceState, files: Iterable[str]) -> list[str]:
+    ignored = [str(problem) for problem in state.problems if problem.kind != "invalid"]
+    return [*ignored, *closed_to_service((vip.settings.check for vip in state.vips), files), *map(str, state.warnings)]
+
+
+def _remarks(key: str, texts: list[str], rest: str = "VIPs or backends would be left out") -> list[Remark]:
+    if len(texts) > LISTED_MAX:
+        texts = [*texts[:LISTED_MAX], f"{len(texts) - LISTED_MAX:,} more {rest}"]
+    return [Remark(key, text) for text in texts]
+
+
+async def _first_state(source: Source) -> SourceState | None:
+    state = None
+    with trio.move_on_after(_READ_SECONDS) as scope:
+        async with source.states() as states:
+            while state is None or awaits_lookups(state):
+                has_failed = bool(source.status.failures)  # a source that fails in part has a state too
+                with trio.move_on_after(_POLL_SECONDS):
+                    state = await anext(states)
+                    scope.deadline = min(scope.deadline, trio.current_time() + _LOOKUP_SECONDS)
+                if has_failed and state is None:
+                    break
+    return state

@@ -1,0 +1,70 @@
+"""Opens the parts that most nodes do not have. The code of each is imported only if the node has it.
+
+The daemon imports the same modules before it drops its rights, in :func:`pyminuteman.daemon.imports.load_parts`.
+"""
+
+# ruff: noqa: PLC0415
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
+
+from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.event_log import EventLog
+from pyminuteman.controller.status.reader import StatusReader
+from pyminuteman.host.journal import Journal
+from pyminuteman.host.setup import HostSettings, HostSetup
+from pyminuteman.ipvs import TableBackend
+
+if TYPE_CHECKING:
+    from pyminuteman.controller.floating.keeper import LanKeeper
+    from pyminuteman.node.parts.fake_checks import FakeChecks
+    from pyminuteman.node.tasks.floating_addresses import FloatingAddresses
+    from pyminuteman.node.tasks.name_server import NameServer
+
+
+async def open_names(config: Configuration, events: EventLog, stack: AsyncExitStack) -> NameServer | None:
+    """Run the DNS server, if one is configured."""
+    names = config.names
+    if names.dns_bind is None:
+        return None
+    from pyminuteman.node.tasks import name_server
+
+    return await stack.enter_async_context(
+        name_server.open_names(names.dns_bind, names.zone, events.emit, forward=names.forward)
+    )
+
+
+async def open_lans(host: HostSettings, journal: Journal | None, events: EventLog, stack: AsyncExitStack) -> LanKeeper | None:
+    """Keep the leases of floating addresses, if there are any and the host is set up."""
+    if journal is None or not host.floating:
+        return None
+    from pyminuteman.node.tasks import floating
+
+    return await stack.enter_async_context(floating.keep_lans(host, journal, events))
+
+
+def connect_floating(keeper: LanKeeper | None, status: StatusReader, setup: HostSetup | None) -> FloatingAddresses | None:
+    """Connect the floating addresses, if there are any, to the control loop and its status."""
+    if keeper is None or setup is None:
+        return None
+    from pyminuteman.node.tasks import floating
+
+    return floating.connect_floating(keeper, status, setup)
+
+
+async def float_addresses(addresses: FloatingAddresses, lets_go: Callable[[], bool], stack: AsyncExitStack) -> None:
+    """Run the floating addresses. If ``lets_go()`` at the end, they are handed over."""
+    from pyminuteman.node.tasks import floating
+
+    await stack.enter_async_context(floating.float_addresses(addresses, lets_go))
+
+
+def fake_checks(kernel: TableBackend | None, *, settings_name_a_check: bool) -> FakeChecks | None:
+    """The checks of a node whose kernel is a double."""
+    if kernel is None:
+        return None
+    from pyminuteman.node.parts.fake_checks import FakeChecks
+
+    return FakeChecks(kernel, settings_name_a_check=settings_name_a_check)

@@ -1,0 +1,158 @@
+"""The status summary: the problems in a few words each, with their age and what they affect. Pure.
+
+Drains and backends of weight 0 are not problems, but a VIP left without a usable backend is, even on purpose. An isolated or
+starting node reports ``unknown``.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from pyminuteman.api import schema
+from pyminuteman.controller.status.snapshot import Observation, rfc3339
+from pyminuteman.membership import MemberStatus
+from pyminuteman.views.problems.cluster import troubled_members
+from pyminuteman.views.problems.vips import troubled_vips
+from pyminuteman.views.vip_state import is_failure
+from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.resolution import Reason, Resolution
+
+_MAX_FINDINGS: Final = 5
+"""Findings listed per kind; the rest are counted."""
+_MAX_NAMED: Final = 3
+"""Nodes or VIPs that the web page's banner names. About so many fit on one line."""
+_SHORTENED: Final = frozenset({"member", "backends", "failed_open"})
+"""Kinds of problems that get a few words and a link here, in place of their whole text."""
+_FAILED_OPEN_TEXTS: Final = {
+    Reason.UNHEALTHY: "all backends fail their health checks, and are kept in use",
+    Reason.EJECTED: "connections from this host to all backends fail, and they are kept in use",
+    Reason.DOWN: "all backends are on unreachable hosts, and are kept in use",
+    Reason.LEFT: "all backends are on hosts that have left the cluster, and are kept in use",
+    Reason.SHUT_DOWN: "all backends are on hosts that were shut down, and are kept in use",
+    Reason.SUSPECT: "all backends are on hosts that have stopped answering, and are kept in use",
+}
+
+
+def summary_view(observation: Observation, state: str, problems: Sequence[schema.Problem]) -> schema.Summary:
+    """Summarise a node, given the state and problems from its status."""
+    members = _nodes(observation)
+    vips, vip_states = _vips(observation)
+    others = [_problem(observation, problem) for problem in problems if problem.kind not in _SHORTENED]
+    findings = [*_truncate(members, "node"), *vips, *_truncate(others, "problem")]
+    brief = [
+        *(counts_if_many([member.state for member in members], "node") or members),
+        *(counts_if_many(vip_states, "VIP") or vips),
+        *_truncate(others, "problem"),
+    ]
+    if "out" in vip_states or any(problem.kind == "sync_failed" for problem in problems):
+        verdict = "bad"
+    elif not vips and (state == "waiting" or observation.isolation):
+        verdict = "unknown"
+    elif _lacks_holder(observation, problems):
+        verdict = "bad"
+    else:
+        verdict = "degraded" if findings else "good"
+    text = "; ".join(finding.text for finding in findings)
+    if verdict == "good":
+        nodes = 1 + sum(member.status is not MemberStatus.LEFT for member in observation.members.values())
+        text = f"All is well: {_counted(len(observation.desired.resolutions), 'VIP')}, {_counted(nodes, 'node')}"
+    return schema.Summary(
+        verdict, text or "Starting: the kernel's table is not up to date yet", findings, _drained(observation), brief
+    )
+
+
+def counts_if_many(states: Sequence[str], noun: str) -> list[schema.Finding]:
+    """A finding such as "4 nodes down" for each state, or none if the nodes or VIPs are few enough to be named."""
+    if len(states) <= _MAX_NAMED:
+        return []
+    return [
+        schema.Finding(state, f"{_counted(count, noun)} {state}", None, None, None) for state, count in Counter(states).items()
+    ]
+
+
+def _lacks_holder(observation: Observation, problems: Sequence[schema.Problem]) -> bool:
+    """Whether a VIP is out for outside clients, because no node holds its floating address."""
+    if not any(problem.kind == "floating" for problem in problems):  # during a move, there is no holder for a moment
+        return False
+    unheld = {floating.address for floating in observation.floating if floating.holder is None}
+    services = (service for resolution in observation.desired.resolutions.values() for service, _ in resolution.services)
+    return any(service.key.address in unheld for service in services)
+
+
+def _counted(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def _truncate(findings: Sequence[schema.Finding], noun: str, total: int = 0) -> list[schema.Finding]:
+    more = max(total, len(findings)) - _MAX_FINDINGS
+    rest = [schema.Finding("more", f"{more:,} more {noun}{'' if more == 1 else 's'}", None, None, None)] if more > 0 else []
+    return [*findings[:_MAX_FINDINGS], *rest]
+
+
+def _problem(observation: Observation, problem: schema.Problem) -> schema.Finding:
+    if problem.kind != "isolated":
+        return schema.Finding("problem", problem.text, None, None, None)
+    since = min(
+        (member.since for member in observation.members.values() if member.status is MemberStatus.UNHEARD), default=None
+    )
+    return schema.Finding("unheard", problem.text, observation.moment.text(since), None, None)
+
+
+def _nodes(observation: Observation) -> list[schema.Finding]:
+    """Findings for nodes that are not alive."""
+    names = observation.names()
+    return [
+        schema.Finding(
+            state := member.status.value,
+            f"{(name := names(member.record.id))} {state}",
+            observation.moment.text(member.since),
+            name,
+            None,
+        )
+        for member in troubled_members(observation)
+    ]
+
+
+def _vips(observation: Observation) -> tuple[list[schema.Finding], list[str]]:
+    """Findings for the first VIPs that lack backends, and the states of all that do."""
+    troubled = troubled_vips(observation)
+    findings = [_vip(observation, *row) for row in troubled[:_MAX_FINDINGS]]
+    return _truncate(findings, "VIP", len(troubled)), [state for state, _, _ in troubled]
+
+
+def _vip(observation: Observation, state: str, key: VIPKey, resolution: Resolution) -> schema.Finding:
+    total = len(resolution.vip.backends)
+    text = f"{total - len(resolution.exclusions) or 'none'} of {_counted(total, 'backend')} in use"
+    if resolution.failed_open:
+        text = _FAILED_OPEN_TEXTS[resolution.failed_open[0].reason]
+    return schema.Finding(state, f"{vip_name(key) or key}: {text}", _since(observation, key, resolution), None, str(key))
+
+
+def _since(observation: Observation, vip: VIPKey, resolution: Resolution) -> str | None:
+    """The time when the first of the missing backends went out."""
+    times = observation.state_times.get(vip)
+    missing = [exclusion.backend for exclusion in resolution.exclusions if is_failure(exclusion)]
+    return None if times is None or not missing else rfc3339(min(map(times.of, missing)))
+
+
+def _drained(observation: Observation) -> list[schema.Finding]:
+    names = observation.names()
+    nodes = [(names(node), "", names(node), None, drain) for node, drain in observation.node_drains.items()]
+    backends = [
+        (str(backend), "" if vip is None else f" of {vip_name(vip) or vip}", None, None if vip is None else str(vip), drain)
+        for (vip, backend), drain in observation.backend_drains.items()
+    ]
+    findings = [
+        schema.Finding(
+            "drained",
+            f"{name}{where} drained by {drain.by}" + (f": {drain.reason}" if drain.reason else ""),
+            rfc3339(drain.at),
+            node,
+            vip,
+        )
+        for name, where, node, vip, drain in (*nodes, *backends)
+    ]
+    return _truncate(findings, "drain")

@@ -1,0 +1,308 @@
+"""Responses about VIPs and their backends, including why a backend is out. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Annotated, Final, NamedTuple
+
+from pyminuteman._util.verdict import Verdict
+from pyminuteman.addresses import format_endpoint
+from pyminuteman.api import schema
+from pyminuteman.api.structs import Struct
+from pyminuteman.controller.members.names import Names
+from pyminuteman.controller.operators.overrides import Override, by_address
+from pyminuteman.controller.outcomes import Outcome
+from pyminuteman.controller.status.snapshot import Observation, rfc3339
+from pyminuteman.health.monitor import Health
+from pyminuteman.ipvs import Destination, Protocol, ServiceKey
+from pyminuteman.ipvs.statistics import Connections
+from pyminuteman.membership import Record
+from pyminuteman.views.node import lazy_list, mark_view
+from pyminuteman.views.vip_state import vip_state
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.host_names import keys_of
+from pyminuteman.vips.model import Backend, BackendKey, VIPKey
+from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.places import place_inside
+from pyminuteman.vips.policy import Refusal
+from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
+from pyminuteman.vips.shown import shown_settings
+from pyminuteman.vips.slow_start import full_weight, kernel_scheduler
+
+_HELD_BACK: Final = "its removal is held back"
+
+
+def backends_view(
+    observation: Observation,
+    keys: Iterable[VIPKey] | None = None,
+    *,
+    at: str = "",
+    since: str | None = None,
+    gone: Sequence[str] = (),
+) -> schema.Backends:
+    """Build ``/v1/backends``, with the VIPs in ``keys`` (None for all).
+
+    ``at`` is the cursor of this response. Since the cursor ``since``, ``keys`` have changed and ``gone`` were removed.
+    """
+    builder, resolutions = _ViewBuilder(observation), observation.desired.resolutions
+    # Looking up all VIPs by key would take three times as long.
+    shown = resolutions.items() if keys is None else [(key, resolutions[key]) for key in keys if key in resolutions]
+    return schema.Backends(
+        vips=lazy_list(builder.vip(key, resolution) for key, resolution in shown),
+        refused=lazy_list(_refusal(builder.names, refusal) for refusal in observation.judgement.refusals),
+        conflicts=[conflict.describe(builder.names) for conflict in observation.desired.conflicts],
+        at=at,
+        since=since,
+        gone=list(gone),
+    )
+
+
+def is_checked(observation: Observation, vip: VIPKey, backend: Backend, claims: Iterable[Claim]) -> bool:
+    """Whether any node checks a backend behind a VIP that has these claims."""
+    found = observation.verdicts.get((vip, backend.key))
+    if found is None:
+        return vip.protocol is Protocol.TCP and observation.has_default_check(backend)
+    if found.own is not None:
+        return True
+    if found.verdict is not Verdict.UNKNOWN:
+        return True
+    return any(claim.check_kind for claim in claims)  # its first result is on its way
+
+
+def _refusal(names: Names, refusal: Refusal) -> schema.Refusal:
+    return schema.Refusal(
+        vip=str(refusal.vip),
+        claimant=schema.Claimant(*refusal.claimant),
+        node=names(refusal.node),
+        reason=str(refusal.reason),
+        cause=refusal.reason.name.lower(),
+        detail=refusal.detail,
+        backend=None if refusal.backend is None else str(refusal.backend),
+    )
+
+
+class _Kernel(NamedTuple):
+    """One VIP's desired kernel rows and their connections."""
+
+    services: Sequence[ServiceKey]
+    rows: Mapping[BackendKey, Destination]
+    connections: Mapping[tuple[ServiceKey, BackendKey], Connections]
+    all_fail: bool
+    """No backend passes its health check."""
+    slow_starts: Mapping[BackendKey, int]
+
+    def weight(self, backend: BackendKey, row: Destination) -> int:
+        """The weight of a backend's row, without the scaling of a slow start."""
+        return full_weight(row.weight, self.slow_starts.get(backend)) if self.slow_starts else row.weight
+
+
+class _ViewBuilder:
+    """Builds the views of VIPs and backends from indexes computed once."""
+
+    def __init__(self, observation: Observation) -> None:
+        self.observation = observation
+        self.nodes = observation.nodes_by_address()
+        self.names = observation.names()
+        self.claims: dict[VIPKey, list[Claim]] = {}
+        for claim in observation.judgement.accepted:
+            self.claims.setdefault(claim.vip.key, []).append(claim)
+        self.drains = by_address(observation.backend_drains, self.keys_of)
+        self.weights = by_address(observation.weights, self.keys_of)
+
+    def keys_of(self, called: BackendKey) -> set[BackendKey]:
+        return keys_of(called, (resolution.vip for resolution in self.observation.desired.resolutions.values()))
+
+    def vip(self, key: VIPKey, resolution: Resolution) -> schema.VIP:
+        claims = self.claims.get(key, [])
+        excluded = {exclusion.backend: exclusion for exclusion in resolution.exclusions}
+        held = sum(exclusion.held for exclusion in excluded.values())
+        checks = (claim.shown_check for claim in claims if claim.check_kind is not None)
+        name = vip_name(key)
+        is_resolved = bool(resolution.services) and name in self.observation.desired.names
+        return schema.VIP(
+            vip=str(key),
+            name=name,
+            addresses=[service.address for service in resolution.own_keys],
+            port=key.port,
+            protocol=key.protocol.name.lower(),
+            scheduler=kernel_scheduler(resolution.vip.settings),
+            principal=resolution.vip.principal,
+            sources=sorted({claim.source for claim in claims}),
+            claimed_by=sorted({self.names(claim.node) for claim in claims}),
+            failed_open=[str(failure.reason) for failure in resolution.failed_open],
+            counts=schema.BackendCounts(len(resolution.vip.backends) - len(excluded), held, len(excluded) - held),
+            backends=lazy_list(self.backends(key, resolution, excluded)),
+            state=vip_state(resolution),
+            dns_name=self.observation.full_name(name) if is_resolved else "",
+            settings=shown_settings(resolution.vip.settings, next(checks, None)),
+            host_ports=[format_endpoint(port.address, port.port) for port in resolution.host_ports],
+        )
+
+    def partly_listed(self, claims: Sequence[Claim]) -> dict[BackendKey, list[str]]:
+        """The backends that only some of a VIP's defining nodes list, with the names of those."""
+        defining = {claim.node for claim in claims}
+        if len(defining) <= 1:
+            return {}
+        if all(self.runs_on(backend, claim.node) for claim in claims for backend in claim.vip.backends):
+            return {}  # each host contributes its own backends, as with Docker
+        listing: dict[BackendKey, set[str]] = {}
+        for claim in claims:
+            for backend in claim.vip.backends:
+                listing.setdefault(backend.key, set()).add(claim.node)
+        return {key: sorted(map(self.names, nodes)) for key, nodes in listing.items() if nodes != defining}
+
+    def runs_on(self, backend: Backend, node: str) -> bool:
+        host = self.nodes.get(backend.agent or backend.address)
+        return host is not None and str(host.id) == node
+
+    def backends(
+        self, vip: VIPKey, resolution: Resolution, excluded: Mapping[BackendKey, Exclusion]
+    ) -> Iterator[schema.Backend]:
+        services = [service.key for service, _ in resolution.services]
+        rows = {BackendKey(row.address, row.port): row for _, destinations in resolution.services for row in destinations}
+        # Keyed by address and port, because a row's weight may have changed.
+        connections = {
+            (service, BackendKey(row.address, row.port)): stats.connections
+            for service in services
+            if service in self.observation.statistics
+            for row, stats in self.observation.statistics[service].destinations.items()
+        }
+        all_fail = any(failure.reason is Reason.UNHEALTHY for failure in resolution.failed_open)
+        kernel = _Kernel(services, rows, connections, all_fail, dict(resolution.slow_starts))
+        partly_listed = self.partly_listed(self.claims.get(vip, ()))
+        held = self.observation.desired.held_back.get(vip)
+        held_back = set() if held is None else held.keys
+        for backend in resolution.vip.backends:
+            view = self.backend(vip, backend, excluded.get(backend.key), kernel, partly_listed.get(backend.key, []))
+            if backend.key in held_back:
+                view = replace(view, detail="; ".join(filter(None, (view.detail, _HELD_BACK))))
+            yield view
+
+    def backend(
+        self,
+        vip: VIPKey,
+        backend: Backend,
+        exclusion: Exclusion | None,
+        kernel: _Kernel,
+        listed_only_by: list[str],
+    ) -> schema.Backend:
+        observation, key = self.observation, backend.key
+        rows, services = kernel.rows, kernel.services
+        where, row = key, rows.get(key)
+        if row is None and (inside := place_inside(backend, observation.desired.own_addresses)):
+            where, row = inside, rows.get(inside)
+        left_out = exclusion is not None and not exclusion.held
+        if left_out:  # a row at this address belongs to a duplicate backend
+            row = None
+        drain = self.drains.get((vip, key)) or self.drains.get((None, key)) or self.host_drain(backend)
+        mark = self.weights.get((vip, key)) or self.weights.get((None, key))
+        pairs = [(service, where) for service in services]  # a host port has the same backends as its VIP
+        connections = [kernel.connections[pair] for pair in pairs if pair in kernel.connections]
+        # A backend that is out has no kernel row, but its failed connections still matter.
+        outcomes = [observation.outcomes[pair] for pair in pairs if pair in observation.outcomes]
+        times = observation.state_times.get(vip)
+        agent: Record | None = self.nodes.get(backend.agent) if backend.agent else None
+        return schema.Backend(
+            address=key.address,
+            port=key.port,
+            agent=backend.agent,
+            node="" if agent is None else self.names(agent.id),
+            weight=backend.weight,
+            effective_weight=0 if row is None else kernel.weight(key, row),
+            state="in" if exclusion is None else "held" if exclusion.held else "out",
+            reason="" if exclusion is None else str(exclusion.reason),
+            cause="" if exclusion is None else exclusion.reason.label,
+            detail=self.detail(exclusion),
+            health=self.health(observation.health_of(vip, key)),
+            drain=mark_view(drain),
+            weight_set=None if mark is None else _set_weight(*mark),
+            connections=_connections(connections) if connections and row is not None else None,
+            outcomes=_outcomes(outcomes) if outcomes else None,
+            since=None if times is None else rfc3339(times.of(key)),
+            last_check=self.last_check(
+                vip, key, others=kernel.all_fail or (exclusion is not None and exclusion.reason is Reason.UNHEALTHY)
+            ),
+            ejections=observation.ejections.get((vip, key), 0),
+            retried=observation.retried.get(key, 0),
+            slow_start_percent=kernel.slow_starts.get(key),
+            listed_only_by=listed_only_by,
+            checked=is_checked(observation, vip, backend, self.claims.get(vip, ())),
+            name=backend.name,
+        )
+
+    def detail(self, exclusion: Exclusion | None) -> str:
+        if exclusion is None:
+            return ""
+        if exclusion.reason is Reason.SOURCE:  # nodes share only the weight, and not why the source chose it
+            return "either it is not ready, like a container that does not listen yet, or that weight was configured"
+        found = self.observation.verdicts.get((exclusion.vip, exclusion.backend))
+        if found is not None and found.own is None and exclusion.reason is Reason.UNHEALTHY:
+            return exclusion.detail or found.reason
+        probe = self.observation.probes.get(exclusion.backend) if exclusion.reason is Reason.EJECTED else None
+        return exclusion.detail if probe is None else probe.reason
+
+    def host_drain(self, backend: Backend) -> Override | None:
+        agent = self.nodes.get(backend.agent) if backend.agent else None
+        return None if agent is None else self.observation.node_drains.get(agent.id)
+
+    def last_check(self, vip: VIPKey, backend: BackendKey, *, others: bool) -> schema.LastCheck | None:
+        """This node's last check or, with ``others``, a failure reported by another node."""
+        own = self.observation.health_of(vip, backend)
+        if own is not None and own.checked_at is not None:
+            at = self.observation.moment.text(own.checked_at)
+            return schema.LastCheck(not own.reason, own.reason, at, self.names(self.observation.me.id))
+        report = self.observation.failure_of(vip, backend) if others else None
+        return None if report is None else schema.LastCheck(passed=False, reason=report[1], at=None, node=self.names(report[0]))
+
+    def health(self, health: Health | None) -> schema.Health | None:
+        if health is None:
+            return None
+        return schema.Health(health.healthy, health.reason, self.observation.moment.text(health.checked_at))
+
+
+def _set_weight(weight: int, mark: Override) -> schema.SetWeight:
+    return schema.SetWeight(weight, mark.by, rfc3339(mark.at), mark.reason)
+
+
+def _connections(counts: Sequence[Connections]) -> schema.Connections:
+    return schema.Connections(sum(count.active for count in counts), sum(count.inactive for count in counts))
+
+
+def _outcomes(outcomes: Sequence[Outcome]) -> schema.Outcomes:
+    latency = outcomes[0].latency_seconds  # the kernel measures it by the backend's address
+    return schema.Outcomes(
+        sum(outcome.opened for outcome in outcomes),
+        sum(outcome.failed for outcome in outcomes),
+        sum(outcome.reset for outcome in outcomes),
+        None if latency is None else round(latency * 1000, 3),
+    )
+
+
+# The dcos-net format
+
+
+class LegacyBackend(Struct):
+    """A backend in the format of dcos-net."""
+
+    ip: str
+    port: schema.Port
+
+
+class LegacyVIP(Struct):
+    """A VIP in the format of dcos-net."""
+
+    vip: Annotated[str, schema.described("Full name or address, and port. An IPv6 address has no brackets.")]
+    protocol: str
+    backend: list[LegacyBackend]
+
+
+def legacy_vips_view(observation: Observation) -> Iterator[LegacyVIP]:
+    """Build dcos-net's ``GET /v1/vips``: a row per VIP, full DNS names, no weights.
+
+    As in dcos-net, IPv6 addresses have no brackets, and backends that take no new connections are listed too.
+    """
+    for key, resolution in observation.desired.resolutions.items():
+        host = key.host if isinstance(key.host, str) else f"{vip_name(key)}.{observation.zone}"
+        backends = [LegacyBackend(ip=backend.address, port=backend.port) for backend in resolution.vip.backends]
+        yield LegacyVIP(vip=f"{host}:{key.port}", protocol=key.protocol.name.lower(), backend=backends)
