@@ -11,37 +11,40 @@ import pytest
 from tests.support.forwarding import FORWARDS, MASQUERADE
 
 SLOW = (
-    "api/test_openapi", "cli/test_keys_cluster", "cli/test_members", "cli/test_start", "cli/test_vips",
-    "contracts/test_detectors", "csrc", "docs", "host/test_looks", "host/test_packet_filter",
-    "ipvs/test_drain_of_ended_connections", "kv/test_persistence", "kv/test_trio_driver", "membership/test_trio_driver",
-    "simulation", "sources/test_mesos_cluster", "_system/test_output",
+    "server/test_openapi", "cli/test_keys_cluster", "cli/test_members", "cli/test_start", "cli/test_vips",
+    "contracts/test_detectors", "csrc", "docs", "doctor/test_looks", "host/filter/test_packet_filter",
+    "ipvs/test_drain_of_ended_connections", "kv/gossip/test_persistence", "kv/gossip/test_trio_driver",
+    "membership/driver/test_trio_driver", "simulation", "sources/mesos/test_mesos_cluster", "_system/test_output",
 )  # fmt: skip
 """Tests that start programs, or simulate whole clusters."""
 QUICK_LOOPS = (
-    "controller/test_change_events.", "controller/test_claim_reader.", "controller/test_event_log.",
-    "controller/test_host_follower.", "controller/test_publisher.", "controller/test_sources.",
-    "controller/test_status_reader.", "health/test_checks.", "health/test_monitor.", "sources/test_base.",
-    "sources/test_mesos_servers.", "sources/test_push", "vips/test_dns_",
+    "controller/events/test_change_events.", "controller/claims/test_claim_reader.", "controller/test_event_log.",
+    "controller/kernel/test_host_follower.", "controller/claims/test_publisher.", "controller/claims/test_sources.",
+    "controller/status/test_status_reader.", "health/test_checks.", "health/test_monitor.", "sources/test_base.",
+    "sources/mesos/test_mesos_servers.", "sources/test_push", "dns_server/",
 )  # fmt: skip
 """Files whose tests with the mark ``trio`` hardly wait, and so count as quick."""
 
-HEAVY = ("api/test_openapi.", "docs/test_site.")
+HEAVY = ("server/test_openapi.", "docs/test_site.")
 """Files that also need Python packages which `make test` does not install."""
 FOR_COVERAGE = (
-    "api/test_second_day.", "controller/floating/test_election.", "controller/floating/test_histories.",
-    "controller/test_chances.", "controller/test_checks_after_returns.", "controller/test_departures.",
-    "controller/test_drains_of_absent_hosts.", "controller/test_held_backends.", "controller/test_kept_addresses.",
-    "controller/test_kernel_sync.", "controller/test_laggards.", "controller/test_large_tables.",
-    "controller/test_moving_names.", "controller/test_removals.", "controller/test_retirement.", "controller/test_suspects.",
-    "controller/test_sync_schedule.", "controller/test_work_of_absences.", "controller/test_store_outages.",
-    "controller/test_yielding.", "controller/test_caps.", "membership/test_restarts.",
+    "views/test_second_day.", "controller/floating/test_election.", "controller/floating/test_histories.",
+    "controller/second_chance/test_chances.", "controller/backends/checks/test_checks_after_returns.",
+    "controller/test_departures.", "controller/operators/test_drains_of_absent_hosts.", "controller/kernel/test_held_backends.",
+    "controller/claims/test_kept_addresses.", "controller/kernel/test_kernel_sync.",
+    "controller/backends/watchers/test_laggards.", "controller/backends/test_large_tables.", "controller/test_moving_names.",
+    "controller/operators/test_removals.", "controller/test_retirement.", "controller/backends/grading/test_suspects.",
+    "controller/kernel/test_sync_schedule.", "controller/claims/test_work_of_absences.", "controller/test_store_outages.",
+    "controller/claims/test_yielding.", "controller/claims/test_caps.", "membership/test_restarts.",
 )  # fmt: skip
 """Costly files that coverage needs. Those of their tests that `make coverage` runs are left to `make test-heavy`."""
 
 COMPACT_KERNEL_SET = ("contracts/", "kernel/test_ipvsadm_parity.", "kernel/test_traffic.")
 """The tests on a real kernel that `make test` runs, unless they are heavy. All others with the mark ``kernel`` are long."""
 LONG = {
-    "real servers": ("api/test_prometheus", "etcd/test_client", "etcd/test_mirror", "health/test_mariadb", "kv/test_etcd."),
+    "real servers": (
+        "server/metrics/test_prometheus", "etcd/test_client", "etcd/test_mirror", "health/test_mariadb", "kv/etcd/test_etcd.",
+    ),
     "Docker": ("kernel/test_docker_cluster",),
     "a browser": ("server/web/test_browser", "server/web/test_live_page"),
     "the documentation, as typed": ("docs/test_library", "docs/test_migration", "examples/"),
@@ -51,7 +54,7 @@ LONG = {
         "simulation/test_balancing", "simulation/test_cold_start", "simulation/test_many_deaths", "simulation/test_scenarios",
         "simulation/test_definitions", "simulation/test_stores", "simulation/test_thousand",
     ),
-    "failure detection in real time": ("membership/test_frozen_interpreter", "membership/test_pulse", "netns/"),
+    "failure detection in real time": ("membership/driver/test_frozen_interpreter", "membership/driver/test_pulse", "netns/"),
     "the tools that test and measure": ("benchmarks/", "soak/", "testing/"),
 }  # fmt: skip
 LENGTHY = (
@@ -62,7 +65,7 @@ LENGTHY = (
 BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")
 """Long tests that compute and hardly wait, unless they need a kernel."""
 DETERMINISTIC = (
-    "api/test_prometheus", "examples/test_library.", "host/test_iptables_advice.", "kernel/test_refusals.",
+    "server/metrics/test_prometheus", "examples/test_library.", "doctor/test_iptables_advice.", "kernel/test_refusals.",
     "kernel/test_sysctls_shipped.", "kernel/test_valgrind.", "soak/", "testing/test_containment.", "testing/test_missing.",
     "testing/test_pytest_twice.", "testing/test_qemu_kernel.",
 )  # fmt: skip
@@ -71,9 +74,9 @@ REAL_SERVERS = frozenset({"shared_etcd", "own_etcd", "running_dockerd", "real_co
 """Fixtures that start a server."""
 REAL_SIDES = {
     "contracts/test_store.": "etcd",
-    "sources/test_docker.": "dockerd",
-    "sources/test_kubernetes.": "real",
-    "sources/test_mesos_cluster.": "real",
+    "sources/docker/test_docker.": "dockerd",
+    "sources/kubernetes/test_kubernetes.": "real",
+    "sources/mesos/test_mesos_cluster.": "real",
 }
 """Suites that a double and a real server both pass, each with the parameter that stands for the server."""
 

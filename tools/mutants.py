@@ -80,7 +80,7 @@ def sample(package: str, count: int, seed: int) -> list[MutationSpec]:
 
 def files_of(package: str) -> list[Path]:
     """The files with a package's tests."""
-    files = sorted(Path("tests", package).glob("test_*.py"))
+    files = sorted(Path("tests", package).rglob("test_*.py"))
     if package in CONTRACTS:
         files += (
             file for file in sorted(Path("tests/contracts").glob("test_*.py")) if f"pyminuteman.{package}" in file.read_text()

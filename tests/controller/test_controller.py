@@ -22,7 +22,6 @@ from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
-from tests.controller.backends import SILENT
 from tests.support.controller.lone_controller import (
     API,
     EVERYTHING,
@@ -39,6 +38,7 @@ from tests.support.controller.lone_controller import (
     on,
 )
 from tests.support.controller.member_states import members, record
+from tests.support.controller.probing_host import SILENT
 
 
 def test_a_source_that_cannot_be_read_after_a_restart_changes_nothing() -> None:

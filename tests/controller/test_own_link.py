@@ -18,7 +18,19 @@ from pyminuteman.health.results import Obstacle, is_answer
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
-from tests.controller.backends import DAEMON_PORT, FAILED, HERE, REFUSED, SILENT, WEB, Host, backend, key, steer, web
+from tests.support.controller.probing_host import (
+    DAEMON_PORT,
+    FAILED,
+    HERE,
+    REFUSED,
+    SILENT,
+    WEB,
+    Host,
+    backend,
+    key,
+    steer,
+    web,
+)
 from tests.support.controller.watcher import HTTP, PASSES, Watcher
 from tests.support.forwarding import MASQUERADE, also_routed_in_ci
 

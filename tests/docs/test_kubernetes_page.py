@@ -1,6 +1,6 @@
 """The Kubernetes page on a host outside the cluster, as typed, up to the first request.
 
-Step 1 needs a real API server, so it is in tests/sources/test_kubernetes.py. Here the host reads a double of the API.
+Step 1 needs a real API server, so it is in tests/sources/kubernetes. Here the host reads a double of the API.
 """
 
 from __future__ import annotations

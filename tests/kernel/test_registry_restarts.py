@@ -1,6 +1,6 @@
 """On two hosts whose servers all work, a restart of the registry, or of an agent, fails no client's connection.
 
-These are the real servers. Docker is in ``examples/test_docker_example.py``, Kubernetes in ``sources/test_kubernetes.py``, and
+These are the real servers. Docker is in ``examples/test_docker_example.py``, Kubernetes in ``sources/kubernetes/``, and
 the doubles of all registries are in ``contracts/test_fresh_sources.py``.
 """
 

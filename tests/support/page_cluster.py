@@ -205,7 +205,7 @@ class PageCluster:
         }  # fmt: skip
 
     def summary(self) -> dict[str, Any]:
-        """What the daemon would say first: see tests/api/test_summary.py."""
+        """What the daemon would say first: see tests/views/test_summary.py."""
         troubled = sorted((state, one) for one, state in self.states.items() if state in {"down", "suspect", "unheard"})
         nodes = [
             _finding(state, f"{self.names[one]} {state}", since=_time(self.since[one]), node=self.names[one])

@@ -24,8 +24,8 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
-from tests.controller.backends import Network
 from tests.support.controller.member_states import members
+from tests.support.controller.probing_host import Network
 
 ME, OTHER = NodeId(b"\1" * 16), NodeId(b"\2" * 16)
 HERE, THERE, OUTSIDE = "10.0.0.1", "10.0.0.2", "10.9.0.1"

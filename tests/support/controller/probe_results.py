@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyminuteman.health.monitor import Health
-from tests.controller.backends import (
+from tests.support.controller.probing_host import (
     REFUSED,
     Host,
 )

@@ -7,7 +7,7 @@ from itertools import count
 from pyminuteman.controller.backends.watchers.laggards import Laggards
 from pyminuteman.host.second_chance.packets import Segment, SegmentKind
 from pyminuteman.vips.model import VIP, VIPKey
-from tests.controller.backends import WEB, Host, web
+from tests.support.controller.probing_host import WEB, Host, web
 
 SYN, SYN_ACK, DATA, FIN, RESET, UNREACHABLE = SegmentKind
 ALL = (1, 2, 3, 4)

@@ -14,7 +14,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP
 from pyminuteman.vips.resolution import Reach
-from tests.controller.backends import FAILED, Host, key, steer
+from tests.support.controller.probing_host import FAILED, Host, key, steer
 
 UNDECIDED = Health(healthy=True, confirmed=False, since=0)
 PASSES = Health(healthy=True, confirmed=True, since=0, has_passed=True)
