@@ -39,7 +39,7 @@ class BuildPy(build_py):
     def find_package_modules(self, package: str, package_dir: str) -> list[tuple[str, str, str]]:
         """Package, name and path of each."""
         found = super().find_package_modules(package, package_dir)
-        return [one for one in found if package != "pyminuteman.testing" or one[1] in TESTING]
+        return [module for module in found if package != "pyminuteman.testing" or module[1] in TESTING]
 
 
 class BuildExt(build_ext):

@@ -149,17 +149,17 @@ class Bench:
             if workload.starts_loaded:
                 peer.ask("dump")  # as the others, it has seen this table before
             found = [peer.ask(workload.limit_command(number)) for number in range(passes)]
-            for one in found:
-                if one["errors"] or (workload.kind == "read" and one["destinations"] != workload.destinations):
-                    raise AssertionError(one)
+            for result in found:
+                if result["errors"] or (workload.kind == "read" and result["destinations"] != workload.destinations):
+                    raise AssertionError(result)
         else:
             found = peer.ask(f"run {workload.name} {passes}")["passes"]
         if read_back(Path(f"/proc/{peer.process.pid}/net/ip_vs").read_text()) != expected(workload):
             raise AssertionError(f"{name} {workload.name}: the kernel's table is not what it should be")
         peer.ask("fresh")
-        middle = {key: median(one[key] for one in found) for key, value in found[0].items() if isinstance(value, float | int)}
+        middle = {key: median(row[key] for row in found) for key, value in found[0].items() if isinstance(value, float | int)}
         if "applying_seconds" in found[0]:
-            middle["own_seconds"] = median(one["seconds"] - one["applying_seconds"] for one in found)
+            middle["own_seconds"] = median(row["seconds"] - row["applying_seconds"] for row in found)
         return middle | {"first_seconds": found[0]["seconds"]}
 
     def wanted(self, name: str, workload: Workload, repeat: int) -> int:

@@ -82,14 +82,14 @@ def kept() -> dict[str, dict[str, Any]]:
 
 def markdown(figures: dict[str, dict[str, Any]]) -> str:
     ordered = [figures[key] for key in sorted(figures, key=lambda key: (int(key.split()[0]), key))]
-    head = ["nodes", *(f"{one['nodes']:,}{'' if one['cold_seconds'] is None else ', cold'}" for one in ordered)]
-    made = sorted({f"Linux {one['machine']['release']}, Python {one['machine']['python']}" for one in ordered})
+    head = ["nodes", *(f"{value['nodes']:,}{'' if value['cold_seconds'] is None else ', cold'}" for value in ordered)]
+    made = sorted({f"Linux {value['machine']['release']}, Python {value['machine']['python']}" for value in ordered})
     about = (
         "These figures are simulated by `benchmarks/scaling.py` on a virtual clock. The network takes 0.2 to 10 ms (mean 0.7), "
         "timers are up to 2 ms late, and no processor is ever busy. Clusters that are not marked as cold start in a settled "
         f"state (docs/internals/simulation.md). Memory and processor time were measured on {'; '.join(made)}."
     )
-    return f"{table(head, ([name, *(cell(one) for one in ordered)] for name, cell in ROWS))}\n\n{about}"
+    return f"{table(head, ([name, *(cell(value) for value in ordered)] for name, cell in ROWS))}\n\n{about}"
 
 
 def main() -> int:

@@ -54,7 +54,7 @@ async def balance(store: Store, table: IPVSTable) -> None:
                 vip = Endpoint.parse(key.removeprefix("tcp://"))
                 backends = [Endpoint.parse(text) for text in value.decode().split()]
                 service = Service.tcp(vip.address, vip.port, scheduler="rr")
-                report = table.set_service(service, [Destination(*one) for one in backends if await works(one)])
+                report = table.set_service(service, [Destination(*backend) for backend in backends if await works(backend)])
                 print(report.plan)
                 return
 
@@ -76,7 +76,7 @@ async def main() -> None:
             open_store(web2, path=Path(directory, "store.db")) as following,
             trio.open_nursery() as nursery,
         ):
-            backends = [Backend(LOOPBACK, one.getsockname()[1]) for one in (server, silent)]
+            backends = [Backend(LOOPBACK, sock.getsockname()[1]) for sock in (server, silent)]
             source = PushSource()
             source.push([VIP(VIPKey.tcp("198.18.0.1", 80), tuple(backends))])
             nursery.start_soon(publish, source, sharing)

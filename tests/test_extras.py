@@ -28,7 +28,7 @@ said = {}
 for name in modules:
     try:
         module = importlib.import_module(name)
-        [getattr(module, one) for one in getattr(module, "__all__", ())]
+        [getattr(module, export) for export in getattr(module, "__all__", ())]
     except ImportError as error:
         said[name] = str(error)
 for kind, place in places.items():

@@ -23,7 +23,7 @@ def is_ours(value: object) -> bool:
 
 
 def is_promised(value: object) -> bool:
-    return any(value is one for one in PROMISED.values())
+    return any(value is names for names in PROMISED.values())
 
 
 def callables() -> Iterator[tuple[str, Callable[..., Any]]]:
@@ -31,7 +31,9 @@ def callables() -> Iterator[tuple[str, Callable[..., Any]]]:
         if inspect.isclass(value):
             if hasattr(value, "_fields"):  # named tuples have no __init__
                 yield f"{name}.__init__", value
-            for method, function in inspect.getmembers(value, lambda one: inspect.isfunction(one) or inspect.ismethod(one)):
+            for method, function in inspect.getmembers(
+                value, lambda member: inspect.isfunction(member) or inspect.ismethod(member)
+            ):
                 if is_ours(function) and (method in {"__init__", "__call__"} or not method.startswith("_")):
                     yield f"{name}.{method}", function
         elif inspect.isfunction(value):

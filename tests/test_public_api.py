@@ -113,11 +113,11 @@ def test_the_page_for_programs_lists_what_there_is(name: str, listed: list[str])
     module = importlib.import_module(name)
     assert module.__doc__
     assert len(listed) == len(set(listed))
-    assert [one for one in listed if not hasattr(module, one)] == []
+    assert [name for name in listed if not hasattr(module, name)] == []
     if hasattr(module, "__all__"):
         assert sorted(listed) == sorted(module.__all__)
     elif f"`{name}` (in part)" not in (ROOT / "docs/reference/library.md").read_text():
-        classes = {one for one, value in own_names(module).items() if inspect.isclass(value)}
+        classes = {name for name, value in own_names(module).items() if inspect.isclass(value)}
         assert classes - set(listed) == set(), "docs/reference/library.md lacks these"
 
 

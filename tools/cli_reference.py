@@ -80,7 +80,7 @@ def _section(
 
 
 def _table(options: Iterable[_Option]) -> Iterator[str]:
-    rows = [f"| `{' '.join(filter(None, one[:2]))}` | {' '.join(filter(None, one[2:]))} |" for one in options]
+    rows = [f"| `{' '.join(filter(None, option[:2]))}` | {' '.join(filter(None, option[2:]))} |" for option in options]
     if rows:
         yield from ("| option | meaning |", "|---|---|", *rows, "")
 

@@ -93,7 +93,7 @@ def _entry(module: str, name: str) -> str:
 def _constant(name: str, value: object) -> str:
     """A constant or a type alias. autodoc does not find the docstring of one that another module exports."""
     modules = [module for path, module in sys.modules.items() if path.startswith("pyminuteman")]
-    for module in (one for one in modules if vars(one).get(name) is value):
+    for module in (module for module in modules if vars(module).get(name) is value):
         for statement, following in pairwise([*ast.parse(inspect.getsource(module)).body, None]):
             match statement:
                 case ast.Assign([ast.Name(target)], value=code) | ast.AnnAssign(ast.Name(target), value=code) if target == name:

@@ -180,8 +180,15 @@ def _install(wheel: Path, target: Path) -> None:
     wanted = [f"pyminuteman[daemon] @ {wheel.as_uri()}"]
     while wanted:
         _pip("install", "--no-compile", f"--target={target}", f"--python-version={PYTHONS[0]}", *wanted)
-        there = {_normal(one.name): one for one in distributions(path=[str(target)])}
-        wanted = sorted({str(one) for found in there.values() for one in _needs(found) if _normal(one.name) not in there})
+        there = {_normal(distribution.name): distribution for distribution in distributions(path=[str(target)])}
+        wanted = sorted(
+            {
+                str(requirement)
+                for found in there.values()
+                for requirement in _needs(found)
+                if _normal(requirement.name) not in there
+            }
+        )
 
 
 def _needs(one: Distribution) -> Iterator[Requirement]:
@@ -197,9 +204,9 @@ def _add_other_pythons(target: Path, scratch: Path) -> None:
     """Modules in C that are of one Python's version, for the others too: their names differ, so they can lie side by side."""
     own = f".cpython-{PYTHONS[0].replace('.', '')}-"
     pinned = [
-        f"{one.name}=={one.version}"
-        for one in distributions(path=[str(target)])
-        if any(own in file.name for file in one.files or [])
+        f"{distribution.name}=={distribution.version}"
+        for distribution in distributions(path=[str(target)])
+        if any(own in file.name for file in distribution.files or [])
     ]
     for version in PYTHONS[1:]:
         wheels = scratch / version

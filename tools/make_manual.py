@@ -46,7 +46,7 @@ def files() -> dict[str, str]:
     date = (dt.datetime.fromtimestamp(seconds, dt.UTC) if seconds else now).date().isoformat()
     made = {path: kind(root, {}, "minuteman", "_MINUTEMAN_COMPLETE") for path, kind in COMPLETION.items()}
     # Not BashComplete.source: it would ask the builder's bash for its version.
-    found = {path: ShellComplete.source(one) for path, one in made.items()}
+    found = {path: ShellComplete.source(page) for path, page in made.items()}
     for name, text in _pages(root, date, version):
         found[f"share/man/man1/{name}.1"] = text
     for page in sorted(HAND_WRITTEN.glob("*.[1-8]")):
@@ -84,7 +84,7 @@ def _pages(root: click.Group, date: str, version: str) -> Iterator[tuple[str, st
         lines += _epilog(group, root)
         lines += [".SH EXIT STATUS", *_prose(_exit_codes(root).replace("Exit codes:\n", ""))]
         lines += [".SH ENVIRONMENT", *(line for pair in _ENVIRONMENT.items() for line in _entry(f"\\fB{pair[0]}\\fR", pair[1]))]
-        lines += [".SH SEE ALSO", ",\n".join(_reference(one) for one in ([] if group is root else ["minuteman(1)"]) + see)]
+        lines += [".SH SEE ALSO", ",\n".join(_reference(page) for page in ([] if group is root else ["minuteman(1)"]) + see)]
         yield title, "\n".join(lines) + "\n"
 
 

@@ -75,7 +75,7 @@ def _markdown(path: Path) -> str:
 def _listing(path: Path) -> str:
     """The files of a folder, or the text of a file."""
     if path.is_dir():
-        names = sorted(one.name for one in path.iterdir() if one.name != "__pycache__" and one.suffix != ".so")
+        names = sorted(child.name for child in path.iterdir() if child.name != "__pycache__" and child.suffix != ".so")
         return "".join(f"- [`{name}`]({path.name}/{name})\n" for name in names if not name.startswith("."))
     # Sphinx takes one leading slash for the top of its sources, so a path in the file system needs two.
     return f"```{{literalinclude}} /{path}\n:language: {_LANGUAGES.get(path.suffix, 'none')}\n```\n"

@@ -55,10 +55,10 @@ def labels(names: str) -> str:
 
 def main() -> None:
     """Print it."""
-    traffic = [(one.name, one.kind, SERVICE, one.text) for one in SERVICES]
-    traffic += [(one.name, one.kind, BACKEND, one.text) for one in BACKENDS]
-    traffic += [(one.name, one.kind, "service backend", one.text) for one in OUTCOMES]
-    own = [(one.name, one.kind, one.labels, one.text) for one in (*METRICS, ANSWERS)]
+    traffic = [(metric.name, metric.kind, SERVICE, metric.text) for metric in SERVICES]
+    traffic += [(metric.name, metric.kind, BACKEND, metric.text) for metric in BACKENDS]
+    traffic += [(metric.name, metric.kind, "service backend", metric.text) for metric in OUTCOMES]
+    own = [(metric.name, metric.kind, metric.labels, metric.text) for metric in (*METRICS, ANSWERS)]
     parts = [
         HEAD,
         table("The node, its kernel and its host", own),
@@ -76,7 +76,7 @@ def main() -> None:
         parts.append(
             table(title, [(name, COUNTER if name.endswith("_total") else GAUGE, "", text) for name, text in names.items()])
         )
-    parts.append(table("The process", [(one.name, one.kind, one.labels, one.text) for one in PROCESS]))
+    parts.append(table("The process", [(metric.name, metric.kind, metric.labels, metric.text) for metric in PROCESS]))
     sys.stdout.write("\n".join(parts) + "\n")
 
 

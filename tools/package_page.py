@@ -57,5 +57,5 @@ def project_links() -> dict[str, str]:
         return links(done.stdout.strip())
     if (ROOT / "PKG-INFO").exists():
         said = HeaderParser().parsestr((ROOT / "PKG-INFO").read_text(encoding="utf-8")).get_all("Project-URL", [])
-        return dict(one.split(", ", 1) for one in said)
+        return dict(text.split(", ", 1) for text in said)
     return {}

@@ -73,5 +73,7 @@ def _qualify_types(_app: Sphinx, page: document) -> None:
 def _imports(module: str) -> dict[str, str]:
     """The full names of what a module imports, even if it does so only for type checkers."""
     code = ast.parse(inspect.getsource(sys.modules[module]))
-    statements = [one for one in ast.walk(code) if isinstance(one, ast.ImportFrom)]
-    return {alias.asname or alias.name: f"{one.module}.{alias.name}" for one in statements for alias in one.names}
+    statements = [node for node in ast.walk(code) if isinstance(node, ast.ImportFrom)]
+    return {
+        alias.asname or alias.name: f"{statement.module}.{alias.name}" for statement in statements for alias in statement.names
+    }

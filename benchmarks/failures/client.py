@@ -46,7 +46,7 @@ class Client:
             due = start + tick / REQUESTS_PER_SECOND
             self._handle_events(until=due)
             now = perf_counter()
-            for connection in [one for one, request in self._open.items() if now - request.began > PATIENCE_SECONDS]:
+            for connection in [sock for sock, request in self._open.items() if now - request.began > PATIENCE_SECONDS]:
                 self._end(connection, "timeout")
             stopping = stopping or control.poll()
             if not stopping:

@@ -27,7 +27,9 @@ _RULES_SECONDS = 30.0  # all daemons start at once, on one processor
 
 
 def start_daemons(cluster: DaemonCluster, scenario: Scenario, backends: Sequence[str]) -> list[int]:
-    used = "".join(vip_document(LANES[one].address, backends, LANES[one].backend_port, f'scheduler = "{one}"') for one in OURS)
+    used = "".join(
+        vip_document(LANES[lane].address, backends, LANES[lane].backend_port, f'scheduler = "{lane}"') for lane in OURS
+    )
     unused = "".join(
         vip_document(f"11.0.1.{at + 1}", backends, LANES["keepalived"].backend_port) for at in range(scenario.other_vips)
     )
@@ -142,10 +144,10 @@ def play(stage: Stage, scenario: Scenario, lanes: Mapping[str, Lane]) -> dict[st
 
 def main(name: str, *lanes: str) -> None:
     scenario = SCENARIOS[name]
-    versions = {"Linux": platform.release()} | {LANES[one].title: version_of(one) for one in lanes if one not in OURS}
+    versions = {"Linux": platform.release()} | {LANES[lane].title: version_of(lane) for lane in lanes if lane not in OURS}
     stage = Stage(DaemonCluster(HOSTS, Path(tempfile.mkdtemp())))  # never closed: the end of the guest is quicker
     second_chance = prepare(stage, scenario, lanes)
-    figures = play(stage, scenario, {one: LANES[one] for one in lanes})
+    figures = play(stage, scenario, {lane: LANES[lane] for lane in lanes})
     about = {"title": scenario.title, "seconds": scenario.seconds, "held": scenario.held}
     print(json.dumps(about | {"versions": versions, "second_chance": second_chance, "lanes": figures}))
 

@@ -124,7 +124,7 @@ def measure_own_lanes(name: str, options: argparse.Namespace) -> bool:
 
 
 def arguments(words: list[str] | None = None) -> argparse.Namespace:
-    listing = "\n".join(f"  {name:18} {one.seconds:3g} s  {one.title}" for name, one in SCENARIOS.items())
+    listing = "\n".join(f"  {name:18} {scenario.seconds:3g} s  {scenario.title}" for name, scenario in SCENARIOS.items())
     listing += f"\n  {CALM_DAYS:18} {_CALM_DAYS_SECONDS:3g} s  the days below, on which nothing is broken, beside plain IPVS"
     listing += f"\n  {SLOW_START:18} {_SLOW_START_SECONDS:3g} s  a fourth backend joins: its share with and without slow start"
     listing += (
@@ -132,7 +132,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     )
     listing += f"\n  {BUSY:18} {_BUSY_SECONDS:3g} s  three faults on a host with up to 400,000 other connections"
     listing += "\n\ndays:" + "".join(f"\n  {name:18} {day.seconds:3g} s  {day.title}" for name, day in DAYS.items())
-    listing += "\n\nfaults:" + "".join(f"\n  {name:18} {one.seconds:3g} s  {one.title}" for name, one in FAULTS.items())
+    listing += "\n\nfaults:" + "".join(f"\n  {name:18} {fault.seconds:3g} s  {fault.title}" for name, fault in FAULTS.items())
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=f"scenarios:\n{listing}", formatter_class=argparse.RawDescriptionHelpFormatter
     )

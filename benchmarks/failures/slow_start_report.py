@@ -32,7 +32,7 @@ def share(figures: Row, start: int, end: int) -> float | None:
 def highest(figures: Row, start: int) -> float | None:
     """The highest share in one second. An interval's average would hide a short flood."""
     shares = (share(figures, second, second + 1) for second in range(start, len(figures["answered"])))
-    return max((one for one in shares if one is not None), default=None)
+    return max((share for share in shares if share is not None), default=None)
 
 
 def percent(value: float | None) -> str:

@@ -74,8 +74,8 @@ def survivors(answered: Mapping[int, float], end: float) -> int:
 
 def holders(rounds: Sequence[Round], victim: str, fault: float) -> dict[str, Any]:
     """Who answered for an address. `victim` is the MAC address of the host that the fault hit."""
-    before = [one.macs for one in rounds if one.asked < fault]
-    after = [one.macs for one in rounds if one.asked >= fault]
+    before = [asking.macs for asking in rounds if asking.asked < fault]
+    after = [asking.macs for asking in rounds if asking.asked >= fault]
     return {
         "hit_the_holder": set().union(*before) == {victim},
         "most_holders": max(map(len, after)),

@@ -207,8 +207,8 @@ class Bench:
             done: dict[int, float] = {}
             while len(done) < len(tails) and time.perf_counter() < end:
                 time.sleep(PAUSE_SECONDS)
-                done = when({one: tail.read() for one, tail in tails.items()}, [what], 1)
-        is_so = all(self.kernels.table(one).destination_count == wanted for one in self.balancers)
+                done = when({node: tail.read() for node, tail in tails.items()}, [what], 1)
+        is_so = all(self.kernels.table(balancer).destination_count == wanted for balancer in self.balancers)
         return round(max(done.values()) - began, 4) if is_so and len(done) == len(tails) else None
 
     @contextmanager

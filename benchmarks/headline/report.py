@@ -84,17 +84,17 @@ def requests(data: Mapping[str, Any]) -> str:
         said = [run["answers"] for run in runs]
         cells = [
             f"{nodes} nodes: {NAMES[form]}",
-            f"{sum(one['count'] for one in said):,}",
-            f"{sum(one['failed'] for one in said):,}",
-            f"{sum(one['failed_before_panic'] for one in said):,}",
+            f"{sum(run['count'] for run in said):,}",
+            f"{sum(run['failed'] for run in said):,}",
+            f"{sum(run['failed_before_panic'] for run in said):,}",
         ]
         for key in ("last_failed_begun_seconds", "last_failed_ended_seconds"):
-            cells += [number(max((one[key] for one in said if one[key] is not None), default=None))]
-        cells += [str(sum(one["slow"] for one in said))]
+            cells += [number(max((run[key] for run in said if run[key] is not None), default=None))]
+        cells += [str(sum(run["slow"] for run in said))]
         for when in ("before_ms", "after_ms"):
-            known = [one[when] for one in said if one[when]]
+            known = [run[when] for run in said if run[when]]
             cells.append(
-                f"{number(median(one['median'] for one in known))} / {number(median(one['p95'] for one in known))}"
+                f"{number(median(value['median'] for value in known))} / {number(median(value['p95'] for value in known))}"
                 if known
                 else "-"
             )
@@ -127,10 +127,12 @@ def costs(data: Mapping[str, Any]) -> str:
         if not rests:
             continue
         daemons = [rest["daemons"] for rest in rests]
-        cells = [f"{nodes + 1} daemons", spread(one["cpu_percent"]["mean"] for one in daemons)]
-        cells += [number(max(one["cpu_percent"]["most"] for one in daemons))]
+        cells = [f"{nodes + 1} daemons", spread(daemon["cpu_percent"]["mean"] for daemon in daemons)]
+        cells += [number(max(daemon["cpu_percent"]["most"] for daemon in daemons))]
         cells += [" / ".join(number(max(rest["alone"][key] for rest in rests)) for key in ("rss_mb", "pss_mb", "private_mb"))]
-        cells += [" / ".join(number(fmean(one[key]["mean"] for one in daemons)) for key in ("rss_mb", "pss_mb", "private_mb"))]
+        cells += [
+            " / ".join(number(fmean(daemon[key]["mean"] for daemon in daemons)) for key in ("rss_mb", "pss_mb", "private_mb"))
+        ]
         cells += [number(fmean(rest["busy_percent"] for rest in rests))]
         cells += [number(fmean(run[when]["busy_percent"] for run in runs)) for when in ("load", "aftermath")]
         rows.append(cells)

@@ -86,8 +86,8 @@ def service(at: int) -> dict[str, Any]:
 def slice_of(at: int, endpoints: int, *, is_ready: bool = True) -> dict[str, Any]:
     """The first endpoint is ready or not; the others are."""
     rows = [
-        {"addresses": [f"10.{128 + one}.{at // 250}.{1 + at % 250}"], "conditions": {"ready": is_ready or one > 0}}
-        for one in range(endpoints)
+        {"addresses": [f"10.{128 + number}.{at // 250}.{1 + at % 250}"], "conditions": {"ready": is_ready or number > 0}}
+        for number in range(endpoints)
     ]
     return {
         "apiVersion": "discovery.k8s.io/v1",

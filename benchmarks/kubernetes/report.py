@@ -27,12 +27,12 @@ NAMES = {"ours": "`minuteman vips apply --watch`", "kube-proxy": "kube-proxy, IP
 def of(data: Mapping[str, Any], who: str) -> tuple[Spread, Spread]:
     """Starts in seconds, and changes in milliseconds."""
     lives = [life for life in data["lives"] if life["who"] == who]
-    return spread([life["start_s"] for life in lives]), spread([one for life in lives for one in life["changes_ms"]])
+    return spread([life["start_s"] for life in lives]), spread([change for life in lives for change in life["changes_ms"]])
 
 
 def middle(data: Mapping[str, Any], who: str, what: str) -> float:
     """The median of all changes."""
-    return float(median(one for life in data["lives"] if life["who"] == who for one in life[what]))
+    return float(median(change for life in data["lives"] if life["who"] == who for change in life[what]))
 
 
 def shown(found: Spread) -> str:

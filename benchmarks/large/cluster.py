@@ -83,11 +83,13 @@ class Cluster:
 
     def wait_for_members(self) -> None:
         away = self.members.away
-        wanted = {(one.name, one.epoch, "down" if host in away else "alive") for host, one in self.members.records.items()}
+        wanted = {
+            (record.name, record.epoch, "down" if host in away else "alive") for host, record in self.members.records.items()
+        }
 
         def known() -> set[tuple[str, int, str]]:
             members = self.daemon.client.get("/v1/members")["members"]
-            return {(one["name"], one["epoch"], one["status"]) for one in members if not one["me"]}
+            return {(member["name"], member["epoch"], member["status"]) for member in members if not member["me"]}
 
         wait_until(lambda: known() == wanted, "the daemon knows each member's epoch and status")
 

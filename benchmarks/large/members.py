@@ -33,8 +33,8 @@ class Members:
         self.away: set[int] = set()
         self._links: defaultdict[int, set[int]] = defaultdict(set)
         """As they are while no host is away."""
-        for one, other in random_graph(nodes, _LINKS, rng):
-            self._link(one, other)
+        for first, other in random_graph(nodes, _LINKS, rng):
+            self._link(first, other)
         near = {host: self.records[host] for host in self._links[REAL]}
         peers = {host: Peer(record.id, record.epoch, record.endpoint) for host, record in near.items()}
         self.neighbours = Neighbours(network, peers, daemon_address)
@@ -66,10 +66,10 @@ class Members:
         ends = [host for host in self._accusers() for _ in self._links[host] & self.away]
         self._rng.shuffle(ends)
         new: defaultdict[int, set[NodeId]] = defaultdict(set)
-        for one, other in zip(ends[::2], ends[1::2], strict=False):
-            if one != other:
-                new[one].add(self.records[other].id)
-                new[other].add(self.records[one].id)
+        for first, other in zip(ends[::2], ends[1::2], strict=False):
+            if first != other:
+                new[first].add(self.records[other].id)
+                new[other].add(self.records[first].id)
         for host, ids in new.items():
             old = self.records[host]
             self.records[host] = replace(old, version=old.version + 1, neighbours=tuple(sorted(ids.union(old.neighbours))))

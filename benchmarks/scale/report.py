@@ -45,9 +45,9 @@ def notice_cells(times: Sequence[float | None], limit_seconds: float) -> list[st
     """The median and the slowest. A death that was never noticed counts as the slowest of all."""
     if not times:
         return ["-", "-"]
-    seconds = [math.inf if one is None else one for one in times]
+    seconds = [math.inf if seconds is None else seconds for seconds in times]
     figures = (median(seconds), max(seconds))
-    return [f"over {limit_seconds:g}" if math.isinf(one) else f"{one:.1f}" for one in figures]
+    return [f"over {limit_seconds:g}" if math.isinf(figure) else f"{figure:.1f}" for figure in figures]
 
 
 def share_of_due(per_second: float, backends: int, interval_seconds: float) -> str:

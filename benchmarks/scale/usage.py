@@ -33,7 +33,7 @@ def connection_attempts(pid: int) -> tuple[int, int]:
 
 
 def resident_mb(pid: int) -> float:
-    return sum(memory(one)["rss_mb"] for one in _family(pid))
+    return sum(memory(process)["rss_mb"] for process in _family(pid))
 
 
 def _family(pid: int) -> list[int]:

@@ -39,10 +39,10 @@ def shown(found: Spread) -> str:
 
 def latencies(data: Mapping[str, Any]) -> str:
     rows = []
-    for one in data["kernel"]["runs"]:
-        run = one["run"]
+    for column in data["kernel"]["runs"]:
+        run = column["run"]
         if not run["marked"]:
-            found, written = spread(one["seen_ms"]), spread(one["written_ms"])
+            found, written = spread(column["seen_ms"]), spread(column["written_ms"])
             cells = [f"{run['source']}: {KINDS[run['source']]}", f"{run['backends']:,}", str(found["n"])]
             cells += [number(found[key]) for key in ("least", "median", "p95", "most")]
             rows.append([*cells, number(written["median"])])
@@ -54,14 +54,14 @@ def parts(data: Mapping[str, Any]) -> str:
     """Medians, each from the beginning."""
     kernel = "guest" if data["kernel"]["guest"] else "kernel"
     columns = [
-        (f"{one['run']['source']}, {one['run']['backends']:,}, {where}", one)
+        (f"{run['run']['source']}, {run['run']['backends']:,}, {where}", run)
         for where, latency in ((kernel, data["kernel"]), ("host", data["here"]))
-        for one in latency["runs"]
-        if one["run"]["marked"]
+        for run in latency["runs"]
+        if run["run"]["marked"]
     ]
-    rows = [["the write is acknowledged", *(number(spread(one["written_ms"])["median"]) for _, one in columns)]]
+    rows = [["the write is acknowledged", *(number(spread(run["written_ms"])["median"]) for _, run in columns)]]
     for point, text in POINTS.items():
-        values = [one["parts_ms"].get(point) for _, one in columns]
+        values = [run["parts_ms"].get(point) for _, run in columns]
         rows.append([text, *(number(spread(found)["median"]) if found else "-" for found in values)])
     return table(["median ms since the write began", *(title for title, _ in columns)], rows)
 
@@ -134,9 +134,9 @@ def markdown(data: Mapping[str, Any]) -> str:
 def said(data: Mapping[str, Any]) -> list[str]:
     """What went wrong on the way, if anything did."""
     sources: dict[str, set[str]] = {}
-    for one in (*data["kernel"]["runs"], *data["here"]["runs"]):
-        for line in one["said"]:
-            sources.setdefault(line, set()).add(one["run"]["source"])
+    for run in (*data["kernel"]["runs"], *data["here"]["runs"]):
+        for line in run["said"]:
+            sources.setdefault(line, set()).add(run["run"]["source"])
     return [f"In runs of {', '.join(sorted(names))}, the program printed: `{line}`" for line, names in sources.items()]
 
 

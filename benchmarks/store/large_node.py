@@ -68,9 +68,9 @@ class LargeNode:
             for service, found in desired.services.items()
         }
         outcomes: dict[tuple[ServiceKey, BackendKey], Outcome] = {
-            (service.key, BackendKey(one.address, one.port)): Outcome(900, 1)
+            (service.key, BackendKey(backend.address, backend.port)): Outcome(900, 1)
             for service, found in desired.services.items()
-            for one in found
+            for backend in found
         }
         self._seen = Observation(
             moment=Moment(_wall(), trio.current_time()),

@@ -34,20 +34,20 @@ def last_seconds(change: dict[str, Any]) -> float:
 def changes(data: dict[str, Any]) -> str:
     """A row for each cluster."""
     rows = []
-    for one in data["spread"]:
-        made = one["changes"]
-        nodes, frame = one["nodes"], one["frame_bytes"]
+    for run in data["spread"]:
+        made = run["changes"]
+        nodes, frame = run["nodes"], run["frame_bytes"]
         lasts = [last_seconds(change) * 1000 for change in made]
         halves = [change["seconds_median"] * 1000 for change in made if change["seconds_median"] is not None]
         kinds = (sum(change["bytes"].values()) / 1000 for change in made)
         of_changes = median(change["bytes"]["change"] for change in made) / 1000
-        name = f"{nodes:,}" + (f", {one['loss']:.0%} of datagrams lost" if one["loss"] else "")
+        name = f"{nodes:,}" + (f", {run['loss']:.0%} of datagrams lost" if run["loss"] else "")
         never = sum(change["missing"] for change in made)
         rows.append(
             [
                 name,
-                f"{one['entries']:,}",
-                str(one["keys"]),
+                f"{run['entries']:,}",
+                str(run["keys"]),
                 str(len(made)),
                 _links(made, frame),
                 spread(change["link_bytes"][1] for change in made),
@@ -76,7 +76,7 @@ def changes(data: dict[str, Any]) -> str:
 
 def simulated(data: dict[str, Any]) -> str:
     """What the largest simulation took."""
-    largest = max(data["spread"], key=lambda one: one["nodes"])
+    largest = max(data["spread"], key=lambda run: run["nodes"])
     return (
         f"At rest a node sends {number(largest['rest_datagrams_a_node_second'])} datagrams a second, "
         f"{number(largest['rest_bytes_a_node_second'] / 1000)} kB with headers, for membership and for comparing stores. The "

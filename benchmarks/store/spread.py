@@ -165,7 +165,7 @@ def measure(
     records = []
     for turn in range(changes):
         owner = random.randrange(nodes)
-        said = {key(owner, one): value(owner, 500 + turn) for one in random.sample(range(backends), keys)}
+        said = {key(owner, backend): value(owner, 500 + turn) for backend in random.sample(range(backends), keys)}
         records.append(_changed(world, wire, arrivals, owner, said))
         print(".", end="", file=sys.stderr, flush=True)
     print(file=sys.stderr)

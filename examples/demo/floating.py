@@ -50,7 +50,7 @@ class Floating:
         return [
             node
             for node in nodes
-            if any(one.address == ADDRESS for one in read_addresses("minuteman", self._cluster.netns(node)))
+            if any(assigned.address == ADDRESS for assigned in read_addresses("minuteman", self._cluster.netns(node)))
         ]
 
     def move_to(self, holder: int) -> None:

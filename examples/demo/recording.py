@@ -88,7 +88,7 @@ def animation(frames: list[Frame]) -> str:
 def _spans(frames: list[Frame], row: int, end: float) -> list[tuple[float, float, str]]:
     """From when until when that row had which text."""
     texts = [(frame.seconds, frame.rows[row] if row < len(frame.rows) else "") for frame in frames]
-    changes = [one for at, one in enumerate(texts) if not at or texts[at - 1][1] != one[1]]
+    changes = [text for at, text in enumerate(texts) if not at or texts[at - 1][1] != text[1]]
     return [(start, until, text) for (start, text), (until, _) in pairwise([*changes, (end, "")])]
 
 

@@ -185,9 +185,13 @@ class Stage:
         if outside:  # each move of the address breaks open connections, also one that a stall of the machine has caused
             bad = self.outside.record.failures
         else:
-            unexplained = [one for one in self.record.cut if not any(repair.touches(one) for repair in self.repairs)]
+            unexplained = [
+                request for request in self.record.cut if not any(repair.touches(request) for repair in self.repairs)
+            ]
             bad = self.record.failures + unexplained
-        first = "; ".join(f"{one.error} after {one.seconds:.2f} s, {one.started - self.step.began:+.2f} s" for one in bad[:3])
+        first = "; ".join(
+            f"{request.error} after {request.seconds:.2f} s, {request.started - self.step.began:+.2f} s" for request in bad[:3]
+        )
         if bad:
             claimed = "no request from outside fails" if outside else "no request fails"
             self.claim(False, claimed, f"{len(bad)} did (from the step's beginning: {first})")
@@ -334,13 +338,15 @@ class Stage:
         accepted and did not answer; how many were late, since TCP had to try again; the longest of these; and how long after
         the death the last of them all began.
         """
-        bad = [one for one in self.record.requests if one.error or one.late]
-        hit = [one for one in bad if any(repair.touches(one) for repair in repairs)]
-        late = [one.seconds for one in hit if not one.error]
-        last = max((one.started - repair.began for repair in repairs for one in bad if repair.touches(one)), default=0.0)
+        bad = [request for request in self.record.requests if request.error or request.late]
+        hit = [request for request in bad if any(repair.touches(request) for repair in repairs)]
+        late = [request.seconds for request in hit if not request.error]
+        last = max(
+            (request.started - repair.began for repair in repairs for request in bad if repair.touches(request)), default=0.0
+        )
         return {
-            "failed": sum(one.failed for one in hit),
-            "cut": sum(one.cut for one in hit),
+            "failed": sum(request.failed for request in hit),
+            "cut": sum(request.cut for request in hit),
             "late": len(late),
             "longest_seconds": round(max(late, default=0.0), 2),
             "begun_within_seconds": round(max(last, 0.0), 2),

@@ -48,5 +48,5 @@ def test_what_is_damaged_is_kept_under_another_name(tmp_path: Path) -> None:
     path = tmp_path / "a"
     path.write_text("damaged")
     assert set_aside(path) == "set aside as a.damaged"
-    assert [one.name for one in tmp_path.iterdir()] == ["a.damaged"]
+    assert [path.name for path in tmp_path.iterdir()] == ["a.damaged"]
     assert set_aside(path) == "it cannot be set aside (No such file or directory)"

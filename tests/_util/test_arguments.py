@@ -70,7 +70,12 @@ def test_paths_may_be_texts_or_objects(tmp_path: Path) -> None:
 
 def test_contacts_may_be_texts_and_addresses() -> None:
     given = ["10.0.0.1:1", SIX, "gossip.example", Endpoint(TEN, 2)]
-    assert [str(one) for one in _contacts(given)] == ["10.0.0.1:1", "[fd00::1]:61420", "gossip.example:61420", "10.0.0.1:2"]
+    assert [str(contact) for contact in _contacts(given)] == [
+        "10.0.0.1:1",
+        "[fd00::1]:61420",
+        "gossip.example:61420",
+        "10.0.0.1:2",
+    ]
 
 
 @pytest.mark.trio

@@ -104,7 +104,9 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
         try:
             with trio.fail_after(120):
                 assert await child.stdout.receive_some()
-                await until_async(lambda: [one.status for one in runner.controller.members().values()] == [MemberStatus.ALIVE])
+                await until_async(
+                    lambda: [member.status for member in runner.controller.members().values()] == [MemberStatus.ALIVE]
+                )
                 if what == "node":
                     # A new member's first entries can overtake the news of its joining, and are fetched again half a second
                     # later. Until then, the witness could not accept its goodbye, which builds on them.
@@ -124,7 +126,7 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
         if what == "node":
             await until_async(lambda: runner.store.get_all(RESTARTING))
         else:
-            await until_async(lambda: [one.status for one in runner.controller.members().values()] == [MemberStatus.LEFT])
+            await until_async(lambda: [member.status for member in runner.controller.members().values()] == [MemberStatus.LEFT])
 
 
 SIGNAL_THAT_WAKES_NOBODY = """

@@ -73,7 +73,7 @@ def test_a_day_whose_guest_ends_early_keeps_its_saved_row(tmp_path: Path, monkey
     monkeypatch.setattr(calm_days_report, "save", pages.append)
     assert not run.measure_table("calm_days", calm_days_report, run.DAYS, ["pause", "far"], save=True)
     assert pages == [json.loads(results.read_text())]
-    assert [one["title"] for one in pages[0]["scenarios"].values()] == ["new", "a day"]
+    assert [row["title"] for row in pages[0]["scenarios"].values()] == ["new", "a day"]
 
 
 def test_the_page_shows_the_saved_run(tmp_path: Path) -> None:

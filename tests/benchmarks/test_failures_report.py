@@ -43,7 +43,7 @@ def row(title: str = "a fault", **changes: Any) -> dict[str, Any]:
 
 
 def whole_run() -> dict[str, Any]:
-    return {name: row(one.title) for name, one in SCENARIOS.items()}
+    return {name: row(scenario.title) for name, scenario in SCENARIOS.items()}
 
 
 def test_requests_count_if_they_were_open_at_the_fault_or_began_before_the_end() -> None:
@@ -92,7 +92,7 @@ def test_a_run_of_some_scenarios_replaces_only_their_rows() -> None:
     earlier = {"scenarios": {"b": row("old b"), "c": row("old c"), "gone": row()}}
     later = {"scenarios": {"c": row("new c", machine=MACHINE | {"date": "2026-02-02"}), "a": row("new a")}}
     data = report.merged(earlier, later, "abc")
-    assert [one["title"] for one in data["scenarios"].values()] == ["new a", "old b", "new c"]
+    assert [row["title"] for row in data["scenarios"].values()] == ["new a", "old b", "new c"]
     first, second = report.origins(data["scenarios"])
     assert first.endswith("(`a`, `b`).")
     assert second.startswith("Measured 2026-02-02")

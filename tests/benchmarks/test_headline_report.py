@@ -139,13 +139,13 @@ def test_a_busy_machine_is_reported() -> None:
 
 def test_the_plan_is_five_two_and_two_runs_in_turns_and_one_without_repair() -> None:
     found = arguments([]).planned
-    counts = {nodes: sum(one.nodes == nodes and one.form == "daemons" for one in found) for nodes in (10, 20, 40)}
+    counts = {nodes: sum(run.nodes == nodes and run.form == "daemons" for run in found) for nodes in (10, 20, 40)}
     assert counts == {10: 2, 20: 2, 40: 5}
-    assert [one.nodes for one in found if one.form == "static"] == [40]
-    assert len({one.seed for one in found if one.nodes == 40 and one.form == "daemons"}) == 5
-    assert [one.nodes for one in found[:3]] == [10, 20, 40]
-    assert [one.form for one in arguments(["--quick"]).planned] == ["own_core", "daemons", "static"]
-    assert [one.nodes for one in found if one.form == "own_core"] == [40] * 5
+    assert [run.nodes for run in found if run.form == "static"] == [40]
+    assert len({run.seed for run in found if run.nodes == 40 and run.form == "daemons"}) == 5
+    assert [run.nodes for run in found[:3]] == [10, 20, 40]
+    assert [run.form for run in arguments(["--quick"]).planned] == ["own_core", "daemons", "static"]
+    assert [run.nodes for run in found if run.form == "own_core"] == [40] * 5
 
 
 def test_only_a_full_run_is_saved_by_default() -> None:

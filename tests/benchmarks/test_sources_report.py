@@ -37,8 +37,8 @@ def test_the_saved_run_is_complete() -> None:
     data = kept()
     assert data["parsing"].keys() == parsing.INPUTS.keys()
     assert all(found["whole_ms"]["n"] >= 7 for found in data["parsing"].values())
-    assert all(len(one["written_ms"]) >= 30 for one in data["kernel"]["runs"])
-    timed = {(one["run"]["source"], one["run"]["backends"]) for one in data["kernel"]["runs"] if not one["run"]["marked"]}
+    assert all(len(run["written_ms"]) >= 30 for run in data["kernel"]["runs"])
+    timed = {(run["run"]["source"], run["run"]["backends"]) for run in data["kernel"]["runs"] if not run["run"]["marked"]}
     assert timed >= {("etcd", 1), ("etcd", 1000), ("file", 1), ("file", 1000)}
 
 

@@ -28,7 +28,7 @@ def test_the_pages_show_the_figures_of_the_saved_run() -> None:
 
 
 def large(data: Any) -> Any:
-    (found,) = [one for one in data["spread"] if one["nodes"] == 1000]
+    (found,) = [run for run in data["spread"] if run["nodes"] == 1000]
     return found
 
 
@@ -116,11 +116,11 @@ def test_shared_state_does_not_alter_the_cost_of_a_change(monkeypatch: pytest.Mo
     monkeypatch.setattr(spread, "start_warm", start_and_keep)
     alone = spread.measure(NODES, backends=BACKENDS, changes=3)
     assert alone["entries"] == shared["entries"] == NODES * BACKENDS
-    for one, other in zip(alone["changes"], shared["changes"], strict=True):
-        assert one["missing"] == other["missing"] == 0
-        assert abs(one["link_bytes"][1] - other["link_bytes"][1]) <= 2
-        assert abs(one["seconds_last"] - other["seconds_last"]) <= spread.LINK_SECONDS
-        assert one["datagrams"]["change"] == other["datagrams"]["change"] == NODES - 1
+    for first, other in zip(alone["changes"], shared["changes"], strict=True):
+        assert first["missing"] == other["missing"] == 0
+        assert abs(first["link_bytes"][1] - other["link_bytes"][1]) <= 2
+        assert abs(first["seconds_last"] - other["seconds_last"]) <= spread.LINK_SECONDS
+        assert first["datagrams"]["change"] == other["datagrams"]["change"] == NODES - 1
 
 
 def test_one_change_takes_less_than_150_bytes_of_a_link_in_one_datagram_for_each_other_node() -> None:

@@ -205,7 +205,7 @@ def test_draining_a_node_asks_and_shows_its_backends(verb: Any, cli: Console, ru
     assert running.double.done == [("drain", OTHER, USER, "disk")]
     verb("drain", "node", str(OTHER).upper(), "--yes")
     verb("undrain", "node", "two")
-    assert [one[0] for one in running.double.done] == ["drain", "drain", "undrain"]
+    assert [call[0] for call in running.double.done] == ["drain", "drain", "undrain"]
 
 
 def test_a_dry_run_changes_nothing(verb: Any, running: Running) -> None:
@@ -304,9 +304,9 @@ def test_confirm_shows_what_is_held_back_first(
     assert confirmed == ["blue"]
     cli.interactive = True
     plain = json.loads(verb("confirm", "-o", "json", stdin="y\n").stdout)
-    assert [one["namespace"] for one in plain["confirmed"]] == ["", "blue"]
+    assert [confirmation["namespace"] for confirmation in plain["confirmed"]] == ["", "blue"]
     assert confirmed == ["blue", "", "blue"]
-    (kernel,) = [one for one in running.double.seen.kernels if one.namespace == "blue"]
+    (kernel,) = [kernel for kernel in running.double.seen.kernels if kernel.namespace == "blue"]
     running.double.seen = replace(running.double.seen, kernels=(replace(kernel, held=HELD._replace(losses=())),))
     assert "something else is held back" in verb("confirm", "--yes", expect=1).stderr
     assert confirmed == ["blue", "", "blue"]
@@ -411,10 +411,10 @@ def watching() -> Iterator[Any]:
         return made[-1]
 
     yield start
-    for one in made:
-        if one.process.poll() is None:
-            one.process.kill()
-        one.process.communicate()
+    for daemon in made:
+        if daemon.process.poll() is None:
+            daemon.process.kill()
+        daemon.process.communicate()
 
 
 def test_watch_runs_until_interrupted(running: Running, watching: Any) -> None:

@@ -121,7 +121,7 @@ def test_a_port_of_another_host_is_not_ours() -> None:
 
 def test_doctor_reads_the_default_configuration_if_it_exists(ask: Doctor, monkeypatch: pytest.MonkeyPatch) -> None:
     there = ask()
-    (option,) = (one for one in doctor.doctor_command.params if one.name == "path")
+    (option,) = (parameter for parameter in doctor.doctor_command.params if parameter.name == "path")
     monkeypatch.setattr(option, "default", ask.file)
     ask.run()
     assert ask.asked.pop() == there
@@ -150,7 +150,9 @@ def test_doctor_reports_configuration_warnings(ask: Doctor) -> None:
     ask.file.write_text(WHOLE.replace("TOKEN", "/nonexistent/token"))
     done = ask.run("--config", str(ask.file), "-o", "json")
     found = json.loads(done.stdout)["findings"]
-    assert [(one["id"], one["severity"]) for one in found if "token" in one["what"]] == [("config.remark", "warning")]
+    assert [(finding["id"], finding["severity"]) for finding in found if "token" in finding["what"]] == [
+        ("config.remark", "warning")
+    ]
 
 
 def test_doctor_suggests_a_source_for_a_container_engine(ask: Doctor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

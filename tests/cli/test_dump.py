@@ -65,7 +65,7 @@ def test_dump_contains_all_parts(cli: Console, tmp_path: Path) -> None:
     assert set(json.loads(files["versions.json"])["packages"]) >= {"pyminuteman", "trio", "cffi", "msgpack", "cryptography"}
     found = json.loads(files["doctor.json"])["findings"]
     assert (found[0]["id"], found[0]["severity"]) == ("config", "ok")
-    assert {one["id"] for one in found[1:]} == {"config.remark"}
+    assert {item["id"] for item in found[1:]} == {"config.remark"}
 
 
 @pytest.fixture
@@ -93,14 +93,16 @@ def test_dump_runs_doctor_with_the_configuration(cli: Console, tmp_path: Path, a
     cli(*words, "--output", str(tmp_path / "2"), "--device", "minuteman", "--socket", none, group="", expect=4)
     assert (asked[1].host.device, asked[1].cluster, asked[1].api_socket) == ("minuteman", "east", Path(none))
     files, _ = contents(tmp_path / "2")
-    assert [one["id"] for one in json.loads(files["doctor.json"])["findings"] if one["severity"] == "ok"] == ["config"]
+    assert [finding["id"] for finding in json.loads(files["doctor.json"])["findings"] if finding["severity"] == "ok"] == [
+        "config"
+    ]
 
 
 def test_dump_reports_an_invalid_configuration_and_checks_defaults(
     cli: Console, tmp_path: Path, asked: list[HostCheckOptions], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = tmp_path / "config.toml"
-    (option,) = (one for one in dump.dump_command.params if one.name == "configured")
+    (option,) = (parameter for parameter in dump.dump_command.params if parameter.name == "configured")
     monkeypatch.setattr(option, "default", config)
     found = []
     for number, text in enumerate((None, "[node]\nnmae = 1\n")):
@@ -109,7 +111,7 @@ def test_dump_reports_an_invalid_configuration_and_checks_defaults(
         target = tmp_path / f"{number}.tar.gz"
         cli(*DUMP, "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
         found += json.loads(contents(target)[0]["doctor.json"])["findings"]
-    assert [(one["id"], one["severity"]) for one in found] == [("config", "info"), ("config", "error")]
+    assert [(item["id"], item["severity"]) for item in found] == [("config", "info"), ("config", "error")]
     usual = HostCheckOptions(state_directory=Path("/var/lib/minuteman"), api_socket=tmp_path / "none")
     assert asked == [usual, usual]
 

@@ -36,7 +36,7 @@ def configured(**host):
 )
 def test_the_hosts_own_address_is_told_from_keepaliveds(present, address, is_own):
     interfaces = map(ip_interface, present.split())
-    addresses = [DeviceAddress(str(one.ip), one.network.prefixlen, index=2) for one in interfaces]
+    addresses = [DeviceAddress(str(interface.ip), interface.network.prefixlen, index=2) for interface in interfaces]
     assert choices.is_hosts_own(address, addresses) is is_own
 
 

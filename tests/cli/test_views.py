@@ -263,7 +263,7 @@ def test_daemons(cli: Any) -> None:
     assert text == cli("daemons", "list").stdout
     assert text.startswith("master sync daemon (mcast=eth0, syncid=5, maxlen=1472, group=224.0.0.81, port=8848, ttl=1)\nbackup")
     data = json.loads(cli("daemons", "list", "-o", "json").stdout)
-    assert [one["role"] for one in data["daemon"]] == ["master", "backup"]
+    assert [line["role"] for line in data["daemon"]] == ["master", "backup"]
     cli("daemons", "stop", "master")
     cli("daemons", "stop", "backup", "--dry-run")
     assert cli("daemons").stdout.startswith("backup")

@@ -592,7 +592,7 @@ ODD = {
 def test_suspicious_settings_are_warnings(file, text: str):
     found = [str(remark) for remark in remarks(load_config(file(f"{text}\n{KEYED}")))]
     assert len(found) == len(ODD[text]), found
-    assert all(one.startswith(expected) for one, expected in zip(found, ODD[text], strict=True)), found
+    assert all(message.startswith(expected) for message, expected in zip(found, ODD[text], strict=True)), found
 
 
 def test_a_range_may_be_written_as_a_network(file):

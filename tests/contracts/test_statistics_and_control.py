@@ -73,7 +73,7 @@ def test_rates_are_those_of_the_statistics(subject: Subject) -> None:
     subject.do(*map(AddService, [MARK, SIX, DNS, WEB]), AddDestination(WEB, A))
     if subject.fake is not None:
         subject.fake.count(SIX.key, numbers(2**33))
-    assert subject.backend.rates() == {key: one.rates for key, one in subject.backend.statistics().items()}
+    assert subject.backend.rates() == {key: counters.rates for key, counters in subject.backend.statistics().items()}
 
 
 def test_statistics_come_in_the_order_of_listing(subject: Subject) -> None:
@@ -213,7 +213,7 @@ def test_the_payload_is_kept_within_what_a_datagram_holds(
 ) -> None:
     asked, given = payload
     start(subject, SyncDaemon(role, interface, payload_bytes=asked, group=group))
-    assert [one.payload_bytes for one in subject.backend.sync_daemons()] == [given]
+    assert [daemon.payload_bytes for daemon in subject.backend.sync_daemons()] == [given]
     subject.backend.stop_sync_daemon(role)
 
 

@@ -50,9 +50,9 @@ class Scripted:
         self.asked.append(trio.from_thread.run_sync(trio.current_time))
         if self.error is not None:
             raise self.error
-        for one in [HEADING, *self.lines]:
+        for line in [HEADING, *self.lines]:
             self.read += 1
-            yield one
+            yield line
 
     def tcp_metrics(self) -> Mapping[str, TCPMetric]:
         if isinstance(self.metrics, KernelError):

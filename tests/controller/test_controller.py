@@ -192,7 +192,7 @@ def test_only_backends_whose_host_runs_no_daemon_are_checked_from_here() -> None
     node.members = members((record(2, THERE), MemberStatus.ALIVE), (record(3, "10.0.0.3"), MemberStatus.UNHEARD))
     node.begin()
     node.look()
-    assert [one in node.controller.daemons() for one in (HERE, THERE, "10.0.0.3", OUTSIDE)] == [True, True, True, False]
+    assert [address in node.controller.daemons() for address in (HERE, THERE, "10.0.0.3", OUTSIDE)] == [True, True, True, False]
 
 
 def test_the_backends_of_a_host_that_has_long_been_without_its_daemon_are_checked_from_here() -> None:
@@ -228,7 +228,7 @@ def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
     node.begin()
     for _ in range(120):
         key = rng.choice(keys)
-        places = {one.key: one for one in rng.sample(backends, rng.randrange(5))}
+        places = {backend.key: backend for backend in rng.sample(backends, rng.randrange(5))}
         vip = VIP(key, tuple(places.values()))
         owner = rng.choice((ME, OTHER, third))
         if owner == ME:

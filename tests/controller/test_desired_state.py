@@ -112,8 +112,8 @@ def test_refusals_are_reported_once_and_judged_again_when_policy_or_hosts_change
     view.set_hosts(["11.0.0.1"])
     view.set_hosts(["11.0.0.1"])
     assert view.refresh({}).services == {}
-    assert [one.reason for one in view.take_refusals()] == [RefusalReason.DENIED_ADDRESS]
-    assert [one.reason for one in view.judgement.refusals] == [RefusalReason.DENIED_ADDRESS]
+    assert [refusal.reason for refusal in view.take_refusals()] == [RefusalReason.DENIED_ADDRESS]
+    assert [refusal.reason for refusal in view.judgement.refusals] == [RefusalReason.DENIED_ADDRESS]
 
 
 claims = st.builds(

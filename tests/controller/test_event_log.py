@@ -12,8 +12,8 @@ def test_events_are_numbered_and_the_oldest_makes_room() -> None:
         event = log.emit("sync", f"number {number}", {"number": number})
     assert event.id == log.newest == 5
     assert log.oldest == 3
-    assert [one.id for one in log.since(0)] == [3, 4, 5]
-    assert [one.id for one in log.since(4)] == [5]
+    assert [event.id for event in log.since(0)] == [3, 4, 5]
+    assert [event.id for event in log.since(4)] == [5]
     assert log.since(5) == log.since(99) == []
     assert log.counts["sync"] == 5
     assert log.since(4)[0].data == {"number": 4}

@@ -86,7 +86,7 @@ async def test_every_node_sees_the_drain_progress(tmp_path: Path) -> None:
             """What each node knows of it: None while it does not know of all."""
             names = {host.node.membership.me.id: host.name for host in hosts}
             found = [drain_progress(host.node)[drained] for host in hosts]
-            return [None if one.unknown else {names[node] for node in one.connected} for one in found]
+            return [None if progress.unknown else {names[node] for node in progress.connected} for progress in found]
 
         await two.commands.drain(target, by="ann", reason="")
         await until_async(lambda: all(target in host.node.controller.overrides.drains for host in hosts))

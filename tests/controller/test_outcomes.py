@@ -76,7 +76,7 @@ def test_sample_connections_are_counted_once_by_the_original_rule(
 
 def test_sample_connections_are_counted_by_service_and_backend() -> None:
     reading = look(Outcomes(), *sample("minuteman/proc_ip_vs_conn3"))
-    rows = {f"{service.address}:{service.port} {backend}": one for (service, backend), one in reading.backends.items()}
+    rows = {f"{service.address}:{service.port} {backend}": outcome for (service, backend), outcome in reading.backends.items()}
     assert rows == {
         "10.0.79.182:8080 10.0.79.182:8081": Outcome(opened=4, undecided=4),
         "11.0.0.91:8080 10.0.79.182:8080": Outcome(opened=1),
@@ -218,7 +218,7 @@ def test_an_address_without_metrics_has_no_latency() -> None:
 
 
 @pytest.mark.parametrize(
-    "one", [HALF, replace(HALF, expires_seconds=1), replace(OPEN, state="CLOSE")], ids=lambda one: one.state
+    "one", [HALF, replace(HALF, expires_seconds=1), replace(OPEN, state="CLOSE")], ids=lambda connection: connection.state
 )
 def test_an_unopened_connection_gives_no_latency_sample(one: Connection) -> None:
     reading = look(Outcomes(), one, metrics={ONE.address: METRIC, WEB.address: METRIC})
@@ -228,7 +228,7 @@ def test_an_unopened_connection_gives_no_latency_sample(one: Connection) -> None
 def test_metrics_of_the_virtual_address_give_the_service_latency() -> None:
     other = replace(OPEN, destination="10.0.0.6")
     reading = look(Outcomes(), OPEN, other, SIX, metrics={WEB.address: TCPMetric(9.0, 0.5, 0.0)})
-    assert {service: one.counts[-1] for service, one in reading.services.items()} == {WEB: 2}
+    assert {service: outcome.counts[-1] for service, outcome in reading.services.items()} == {WEB: 2}
     assert all(row.latency is None for row in reading.backends.values())
 
 
@@ -317,7 +317,8 @@ CONNECTIONS = st.builds(
     expires_seconds=st.integers(0, 120),
 )
 READINGS = st.lists(
-    st.lists(CONNECTIONS, max_size=8, unique_by=lambda one: (one.client_port, one.destination_port)), max_size=8
+    st.lists(CONNECTIONS, max_size=8, unique_by=lambda connection: (connection.client_port, connection.destination_port)),
+    max_size=8,
 )
 
 

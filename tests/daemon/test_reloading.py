@@ -79,9 +79,9 @@ class Bench:
         """What the kernel has, by service and destination."""
         snapshot = self.kernel.read()
         return {
-            f"{one.key.address}:{one.key.port} {row.port}": row.weight
-            for one in snapshot
-            for row in snapshot.destinations(one.key)
+            f"{service.key.address}:{service.key.port} {row.port}": row.weight
+            for service in snapshot
+            for row in snapshot.destinations(service.key)
         }
 
     def publishes(self, address: str) -> bool:

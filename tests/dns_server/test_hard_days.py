@@ -27,7 +27,7 @@ async def test_resolv_conf_is_read_as_glibc_reads_it(tmp_path):
     assert read_resolv_conf(path) == ResolverSettings(("127.0.0.1",), (), 5, 2, rotates=False, uses_tcp=False)
     servers = ["1..2", "", "\0", "é", "x" * 99, ":::", "127.2 # short", "fe80::1%lo", "127.0.0.3", "127.0.0.4"]
     rest = f"domain old\nsearch a.test b.test\noptions timeout:{'9' * 5000} rotate\noptions attempts:1 attempts:x use-vc\n"
-    path.write_text("".join(f"nameserver {one}\n" for one in servers) + rest, encoding="utf-8")
+    path.write_text("".join(f"nameserver {server}\n" for server in servers) + rest, encoding="utf-8")
     expected = ("127.0.0.2", "fe80::1%lo", "127.0.0.3")
     assert read_resolv_conf(path) == ResolverSettings(expected, ("a.test", "b.test"), 30, 1, rotates=True, uses_tcp=True)
 
@@ -40,7 +40,7 @@ async def test_unusable_servers_are_passed_over(tmp_path, options):
 
 async def test_a_slow_server_is_awaited_and_a_silent_one_remembered(tmp_path, monkeypatch, autojump_clock):  # noqa: ARG001 - trio takes its clock from the arguments
     delays = {"127.0.0.8": 4.0, "127.0.0.9": 0.0}
-    (tmp_path / "conf").write_text("".join(f"nameserver {one}\n" for one in delays))
+    (tmp_path / "conf").write_text("".join(f"nameserver {delay}\n" for delay in delays))
     forwarder = Forwarder(tmp_path / "conf")
 
     async def exchange(server, query, **_):

@@ -70,7 +70,7 @@ def check_minuteman(words: list[str]) -> None:
     context = click.Context(root, info_name="minuteman", **root.context_settings)
     options = {"--help", "--version"}
     for word in words:
-        options |= {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
+        options |= {name for parameter in command.params for name in (*parameter.opts, *parameter.secondary_opts)}
         if word == "--" or word.isupper():
             return
         if word.startswith("-"):

@@ -34,11 +34,11 @@ def stubs() -> Iterator[Any]:
 
 def check(stub: Function, real: Any) -> None:
     signature = inspect.signature(real)
-    parameters = {name: one for name, one in signature.parameters.items() if name != "self"}
-    positional = [one for one in stub.args.args if one.arg not in {"self", "cls"}]
+    parameters = {name: parameter for name, parameter in signature.parameters.items() if name != "self"}
+    positional = [argument for argument in stub.args.args if argument.arg not in {"self", "cls"}]
     defaults = [None] * (len(positional) - len(stub.args.defaults)) + stub.args.defaults + stub.args.kw_defaults
-    by_position = [name for name, one in parameters.items() if one.kind is one.POSITIONAL_OR_KEYWORD]
-    assert [one.arg for one in positional] == by_position[: len(positional)]
+    by_position = [name for name, parameter in parameters.items() if parameter.kind is parameter.POSITIONAL_OR_KEYWORD]
+    assert [argument.arg for argument in positional] == by_position[: len(positional)]
     for shown, default in zip(positional + stub.args.kwonlyargs, defaults, strict=True):
         assert shown.arg in parameters
         parameter = parameters.pop(shown.arg)
@@ -49,7 +49,7 @@ def check(stub: Function, real: Any) -> None:
         else:
             assert value == parameter.default
     assert bool(parameters) == bool(stub.args.kwarg), "**more stands for exactly the arguments that are left out"
-    assert [name for name, one in parameters.items() if one.default is one.empty] == []
+    assert [name for name, parameter in parameters.items() if parameter.default is parameter.empty] == []
     assert isinstance(stub, ast.AsyncFunctionDef) == inspect.iscoroutinefunction(real)
     if stub.returns:
         assert ast.unparse(stub.returns) == signature.return_annotation

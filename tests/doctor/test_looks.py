@@ -242,8 +242,8 @@ def test_settings_follow_from_what_is_wanted() -> None:
     least = {setting.name for setting in settings(conntrack=False, persistent=False)}
     most = {setting.name for setting in settings(forward=True, ipv6=True)}
     assert most - least == {"net.ipv4.vs.conntrack", "net.ipv4.vs.expire_quiescent_template", "net.ipv6.conf.all.forwarding"}
-    assert [one.is_written for one in settings() if one.name == "net.ipv4.ip_forward"] == [False]
-    assert [one.is_written for one in settings(forward=True) if one.name == "net.ipv4.ip_forward"] == [True]
+    assert [setting.is_written for setting in settings() if setting.name == "net.ipv4.ip_forward"] == [False]
+    assert [setting.is_written for setting in settings(forward=True) if setting.name == "net.ipv4.ip_forward"] == [True]
 
 
 @pytest.mark.parametrize("name", ["", "net..x", "../x", "net.//.x", "net.x\0"])
@@ -263,13 +263,13 @@ def test_missing_and_unwritable_sysctls() -> None:
 @pytest.mark.parametrize(("value", "is_well"), [("0", False), ("1", True), ("3", True)])
 def test_a_sysctl_enabled_with_another_value_is_kept(value: str, is_well: bool) -> None:
     """conn_reuse_mode has bits: 2 and 3 do more than 1."""
-    (reuse,) = (one for one in settings() if one.name == "net.ipv4.vs.conn_reuse_mode")
+    (reuse,) = (setting for setting in settings() if setting.name == "net.ipv4.vs.conn_reuse_mode")
     assert reuse.suits(value) == is_well
 
 
 def test_undo_ignores_unrelated_sysctls_in_the_journal() -> None:
     """The daemon's user may write it, and root carries it out."""
-    (forward,) = (one for one in settings(forward=True) if one.name == "net.ipv4.ip_forward")
+    (forward,) = (setting for setting in settings(forward=True) if setting.name == "net.ipv4.ip_forward")
     journal = Journal()
     step = step_of(journal, forward)
     write_sysctl(forward.name, "0")
@@ -401,10 +401,10 @@ def test_a_member_ignores_probes_with_a_wrong_key_or_cluster() -> None:
         found.append(asked(contact, None))
 
     members(work, ring=Keyring([KEY], cluster="minuteman"))
-    for one in found:
-        assert one["gossip.tcp"][0] == OK
-        assert "gossip.mtu" not in one
-    assert [one["gossip.udp"][0] for one in found] == [ERROR, ERROR, INFO]
+    for finding in found:
+        assert finding["gossip.tcp"][0] == OK
+        assert "gossip.mtu" not in finding
+    assert [item["gossip.udp"][0] for item in found] == [ERROR, ERROR, INFO]
 
 
 def test_udp_and_tcp_failures_are_reported_separately() -> None:

@@ -89,13 +89,13 @@ def request(backend: str, *, started: float = 0.0, seconds: float = 0.001, error
 def test_record_keeps_failures_apart() -> None:
     record = Record()
     record.add([request("n1"), request("n2", started=1.0, seconds=1.1), request("", started=2.0, seconds=2.0, error="reset")])
-    assert [one.error for one in record.failures] == ["reset"]
+    assert [request.error for request in record.failures] == ["reset"]
     assert record.late == 1
     record.add([[-1.0, 0.1, "", "half an answer", True]])
-    assert (len(record.failures), [one.error for one in record.cut]) == (1, ["half an answer"])
+    assert (len(record.failures), [request.error for request in record.cut]) == (1, ["half an answer"])
     assert record.answered == {"n1": 1, "n2": 1}
-    assert [one.backend for one in record.since(1.0)] == ["n2", ""]
-    assert [one.backend for one in record.since(0.0, 1.0)] == ["n1"]
+    assert [request.backend for request in record.since(1.0)] == ["n2", ""]
+    assert [request.backend for request in record.since(0.0, 1.0)] == ["n1"]
 
 
 def test_shares_count_answers() -> None:
@@ -218,7 +218,10 @@ def test_show_joins_pieces_of_lines() -> None:
     show.page_url = "http://127.0.0.1:1/"
     data = "".join(
         json.dumps(event) + "\n"
-        for event in [*(one for one in EVENTS if one["event"] != "page"), {"event": "summary", **SUMMARY, "reason": "why"}]
+        for event in [
+            *(event for event in EVENTS if event["event"] != "page"),
+            {"event": "summary", **SUMMARY, "reason": "why"},
+        ]
     ).encode()
     for at in range(0, len(data), 7):
         show.feed(data[at : at + 7])
@@ -443,7 +446,7 @@ def test_client_keeps_its_rate(serve: Callable[..., int]) -> None:
 def test_frames_come_in_any_pieces() -> None:
     data = frame(1, b"one") + frame(0, b"") + frame(70000, b"x" * 60000)
     frames = Frames()
-    found = [one for at in range(0, len(data), 7) for one in frames.feed(data[at : at + 7])]
+    found = [frame for at in range(0, len(data), 7) for frame in frames.feed(data[at : at + 7])]
     assert found == [(1, b"one"), (0, b""), (70000, b"x" * 60000)]
 
 

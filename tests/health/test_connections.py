@@ -127,7 +127,9 @@ async def test_a_server_sees_only_the_checks_that_are_not_half_open_and_those_en
         port, addresses = server.getsockname()[1], ["127.0.0.1", "::1", "127.0.0.2", "::ffff:127.0.0.3"] * 10
         Random(1).shuffle(addresses)
         async with open_monitor() as monitor:
-            monitor.watch({at: Target(TCPCheck(one, port, half_open=half_open), OFTEN) for at, one in enumerate(addresses)})
+            monitor.watch(
+                {at: Target(TCPCheck(address, port, half_open=half_open), OFTEN) for at, address in enumerate(addresses)}
+            )
             await more(monitor, "passed", 400)
         assert monitor.metrics()["checks_total"] == monitor.metrics()["passed_total"]
         server.setblocking(False)
@@ -309,7 +311,7 @@ async def test_checks_in_the_thread_and_in_tasks_stay_within_one_limit(monkeypat
             in_tasks = {number: Target(Slow(f"host{number}", 80), OFTEN) for number in range(10)}
             monitor.watch({place: syn(place) for place in places} | in_tasks)
             await until_async(lambda: monitor.metrics()["waiting"] == 12, lambda: str(monitor.metrics()))
-            assert (monitor.metrics()["running"], sum(bool(one.check.starts) for one in in_tasks.values())) == (8, 4)
+            assert (monitor.metrics()["running"], sum(bool(target.check.starts) for target in in_tasks.values())) == (8, 4)
 
 
 @pytest.mark.heavy

@@ -138,7 +138,7 @@ def test_the_status_names_a_fault_while_it_lasts(host: Host) -> None:
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
-    assert [(one.kind, "has ended" in one.text) for one in events.since(0)] == [("host", False), ("host", True)]
+    assert [(event.kind, "has ended" in event.text) for event in events.since(0)] == [("host", False), ("host", True)]
 
 
 def test_the_kernels_files_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

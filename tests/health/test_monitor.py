@@ -62,7 +62,7 @@ async def test_a_backend_falls_after_three_failures_and_rises_after_two_successe
         monitor.watch({"web": Target(check, POLICY)})
         assert (known(monitor, "web").healthy, known(monitor, "web").confirmed) == (True, False)
         with monitor.changes() as changes:
-            assert [(one.healthy, one.confirmed) for one in (await changes.receive()).values()] == [(True, True)]
+            assert [(health.healthy, health.confirmed) for health in (await changes.receive()).values()] == [(True, True)]
             assert len(check.asked) == 2
             check.answer, died = "-", trio.current_time()
             found = (await changes.receive())["web"]

@@ -107,7 +107,7 @@ async def test_connections_need_no_task_and_end_as_a_single_check_does() -> None
             monitor.watch({number: Target(check, AT_ONCE) for number, check in enumerate(checks)})
             await until_async(lambda: not monitor.metrics()["unconfirmed"])
             found = [(health.failure or Result.PASSED, health.reason) for health in monitor.known().values()]
-    assert found == [(one.result, one.reason) for one in alone]
+    assert found == [(outcome.result, outcome.reason) for outcome in alone]
     assert tasks.spawned == 0
 
 

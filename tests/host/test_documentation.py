@@ -19,7 +19,7 @@ def identities() -> set[str]:
         texts = re.findall(
             r'(?:Finding\(\s*|identity = |_finding\(\s*|_right\(\s*|_port\(\s*|\("gossip[^"]*", )f?"([a-z_.]+[^" ]*)"', text
         )
-        found |= {re.sub(r"\{[^}]*\}", "NAME", one) for one in texts if "." in one or one in {"managers", "config"}}
+        found |= {re.sub(r"\{[^}]*\}", "NAME", text) for text in texts if "." in text or text in {"managers", "config"}}
     return found
 
 

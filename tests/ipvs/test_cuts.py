@@ -40,7 +40,7 @@ class Rig:
 
         def on_cut(connections: Sequence[Connection], is_complete: bool) -> None:
             assert len(self.kernel.read().destinations(WEB.key)) == 2, "nothing is removed yet"
-            calls.append(([one.client_port for one in connections], is_complete))
+            calls.append(([connection.client_port for connection in connections], is_complete))
 
         self.table.converge(desired, on_cut=on_cut)
         return calls

@@ -134,7 +134,7 @@ def test_the_short_path_of_the_constructor_agrees_with_the_general_one() -> None
     numbers = [-1, 0, 0x1234, 65535, 65536, WEIGHT_MAX, WEIGHT_MAX + 1, True, 1.0, "1"]
     rests = [(), (0,), (TUNNEL,), (ForwardingMethod.ROUTE,)]
     limits = [(5, 0, None), (0, 5, None), (False, 0, None), (0, 0.0, None), (0, 0, Tunnel())]
-    rests += [(ForwardingMethod.MASQUERADE, *one) for one in limits]
+    rests += [(ForwardingMethod.MASQUERADE, *limit) for limit in limits]
     for address, port, weight, rest in product([*addresses, *others], numbers, numbers, rests):
         arguments = (address, port, weight, *rest)
         assert outcome(Destination, *arguments) == outcome(Labelled, *arguments), arguments

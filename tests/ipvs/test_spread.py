@@ -19,8 +19,8 @@ def test_hosts_begin_with_different_backends_unless_the_scheduler_hashes(schedul
     last = set()
     for seed in range(30):
         table = IPVSTable(scope=Scope.everything(), backend=FakeKernel(), shuffle=Random(seed))  # noqa: S311 - seeded
-        added = [one for one in table.converge(desired).plan if isinstance(one, AddDestination)]
-        assert [one.service for one in added] == [service for service in desired for _ in ROWS]
+        added = [operation for operation in table.converge(desired).plan if isinstance(operation, AddDestination)]
+        assert [operation.service for operation in added] == [service for service in desired for _ in ROWS]
         assert not table.plan(desired)
         last.add(added[-1].destination)
     assert len(last) == orders

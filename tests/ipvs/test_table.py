@@ -448,7 +448,9 @@ def test_zeroing(table: IPVSTable) -> None:
 def test_the_table_passes_on_backend_results(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
     fake.connections.append("TCP 0A000009 8A3C 0B000001 0050 0A000001 1F90 ESTABLISHED 899")
-    assert [str(one) for one in table.connections()] == ["TCP 10.0.0.9:35388 > 11.0.0.1:80 > 10.0.0.1:8080 ESTABLISHED 899"]
+    assert [str(connection) for connection in table.connections()] == [
+        "TCP 10.0.0.9:35388 > 11.0.0.1:80 > 10.0.0.1:8080 ESTABLISHED 899"
+    ]
     assert list(table.statistics()) == [WEB.key, FOREIGN.key]
     assert list(table.statistics(WEB.key)) == [WEB.key]
     assert table.information().version == (1, 2, 1)

@@ -40,7 +40,7 @@ def test_a_row_needs_both_a_round_trip_and_a_deviation() -> None:
 @given(st.lists(st.integers(0, MAXIMUM), min_size=1, unique=True))
 def test_of_several_sources_the_newest_row_counts(ages: list[int]) -> None:
     found = read_metrics(b"".join(record(age=age) for age in ages))
-    assert [one.age_seconds for one in found.values()] == [min(ages) / 1000]
+    assert [metrics.age_seconds for metrics in found.values()] == [min(ages) / 1000]
 
 
 # The C module

@@ -17,7 +17,7 @@ def test_the_last_samples_are_kept() -> None:
     assert history.samples == ()
     for at in (1.0, 2.0, 3.0):
         history.add({WEB: Rates(connections=int(at), in_bytes=10, out_bytes=5)}, at)
-    assert [(one.at, *one.connections, *one.bytes) for one in history.samples] == [(2, 2, 15), (3, 3, 15)]
+    assert [(sample.at, *sample.connections, *sample.bytes) for sample in history.samples] == [(2, 2, 15), (3, 3, 15)]
     assert history.samples[0].services is history.samples[1].services
 
 

@@ -146,7 +146,9 @@ async def test_connection_outcomes_and_durations_are_measured(place: Place) -> N
         client.setblocking(False)
         with contextlib.suppress(BlockingIOError):
             client.connect((place.vip, DROPPED))
-        until(lambda: {one.state for one in parse_connections(reader.connection_lines())} >= {"SYN_RECV", "CLOSE"})
+        until(
+            lambda: {connection.state for connection in parse_connections(reader.connection_lines())} >= {"SYN_RECV", "CLOSE"}
+        )
 
         # Nobody has spoken to the backend but by way of the VIP, and it is under the VIP that the kernel knows how that went.
         reading = await hasty.look()

@@ -76,7 +76,7 @@ class Container:
 def rows(netns: str | None = None) -> set[str]:
     with IPVSTable(scope=Scope.services(()), netns=netns) as table:
         snapshot = table.snapshot()
-        return {f"{row.address}:{row.port}" for one in snapshot for row in snapshot.destinations(one.key)}
+        return {f"{row.address}:{row.port}" for service in snapshot for row in snapshot.destinations(service.key)}
 
 
 class Answerer(threading.Thread):
@@ -177,7 +177,7 @@ group = ""
         return {row["namespace"]: row for row in self.get("/v1/status")["kernel"]}
 
     def events(self, kind: str) -> list[str]:
-        return [one["text"] for one in self.get("/v1/events?format=json&since=0")["events"] if one["kind"] == kind]
+        return [event["text"] for event in self.get("/v1/events?format=json&since=0")["events"] if event["kind"] == kind]
 
     def command(self, *words: str) -> str:
         done = subprocess.run(
@@ -245,9 +245,9 @@ def test_containers_reach_vips_from_inside(daemon: Daemon, containers: tuple[Con
         until(lambda: blue.rows() == red.rows() == rows() == everything, "all three tables have all backends")
 
         # It is shown.
-        until(lambda: {one["services"] for one in daemon.kernels().values()} == {3}, "all are told to have all services")
+        until(lambda: {kernel["services"] for kernel in daemon.kernels().values()} == {3}, "all are told to have all services")
         assert daemon.kernels().keys() == {"", "blue", "red"}
-        step = next(one for one in daemon.get("/v1/status")["host"] if one["step"] == "namespaces")
+        step = next(step for step in daemon.get("/v1/status")["host"] if step["step"] == "namespaces")
         assert (step["ok"], step["reason"]) == (False, "broken: /run/netns/nothing: No such file or directory")
         printed = daemon.command("status")
         assert {"blue", "red"} <= {line.split()[0] for line in printed.splitlines() if " services" in line}
@@ -256,13 +256,13 @@ def test_containers_reach_vips_from_inside(daemon: Daemon, containers: tuple[Con
 
         # What would take most away is held back in each, and confirmed for one.
         daemon.vips({f"tcp://{VIP}:80": [f"{HOST}:8000"]})
-        until(lambda: all(one["held_back"] for one in daemon.kernels().values()), "held back everywhere")
+        until(lambda: all(kernel["held_back"] for kernel in daemon.kernels().values()), "held back everywhere")
         daemon.command("confirm", "--namespace", "red", "--yes")
         until(lambda: red.rows() == {f"{HOST}:8000"}, "red gives in")
         assert blue.rows() == rows() == everything
         daemon.vips(wanted)
         until(lambda: red.rows() == everything, "red has all again")
-        until(lambda: not any(one["held_back"] for one in daemon.kernels().values()), "nothing is held back any more")
+        until(lambda: not any(kernel["held_back"] for kernel in daemon.kernels().values()), "nothing is held back any more")
 
         # One goes, and its table is let alone; so is what is left at the end.
         (daemon.entries / "blue").unlink()

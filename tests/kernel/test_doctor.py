@@ -132,7 +132,7 @@ def test_doctor_finds_and_fixes_each_fault(healthy: Doctor) -> None:
         assert (found[identity]["severity"], found[identity]["fixable"]) == (severity, True), what
         assert found[identity]["why"]
         assert found[identity]["fix"]
-        assert [one for one, value in found.items() if value["severity"] == "error" and one != identity] == [], what
+        assert [key for key, value in found.items() if value["severity"] == "error" and key != identity] == [], what
         healthy("--fix", expect=0)
     found = healthy.findings()
     assert {found[identity]["severity"] for identity, _, _ in BREAKAGES.values()} == {"ok"}

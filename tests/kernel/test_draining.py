@@ -179,5 +179,5 @@ def test_where_replies_go_past_the_director_a_drain_ends_some_seconds_after_the_
         server.close()
         assert client.recv(1) == b""
         client.close()
-        assert [one.state for one in table.connections()] == ["FIN_WAIT"]
+        assert [connection.state for connection in table.connections()] == ["FIN_WAIT"]
         until(lambda: not table.converge({}).draining, "the drain ends before the two minutes of FIN_WAIT")

@@ -92,7 +92,7 @@ def test_three_hosts_lose_no_connection_when_programs_restart_or_a_host_dies(hos
             assert programs[host].wait(SECONDS) == -number
             load.more()
             programs[host] = program_of_the_page(hosts, host)
-            hosts.until(lambda host=host: hosts.log(host) and all(hosts.weights(one) == everything for one in range(3)))
+            hosts.until(lambda host=host: hosts.log(host) and all(hosts.weights(number) == everything for number in range(3)))
             assert "Traceback" not in hosts.log(host)
             assert "does not answer them" not in hosts.log(0), "the clients only connect, which says nothing of a backend"
         assert [ask(client) for client in held] == names

@@ -122,5 +122,5 @@ def test_idle_connections_that_a_host_takes_with_it_are_counted(tmp_path: Path) 
         cluster.panic([DARK])
         cluster.wait_until(lambda: failed(cluster)[8000 + DARK] == IDLE // SIZE, "the idle ones are counted")
         assert sum(failed(cluster).values()) == IDLE // SIZE
-        for one in [*idle, *listeners]:
-            one.close()
+        for sock in [*idle, *listeners]:
+            sock.close()

@@ -90,7 +90,7 @@ def has_route(lan: Lan, node: int) -> bool:
 
 
 def member_status(lan: Lan, node: int, other: int) -> str:
-    return next(one["status"] for one in lan.cluster.ask(node, "/v1/members")["members"] if one["name"] == f"n{other}")
+    return next(member["status"] for member in lan.cluster.ask(node, "/v1/members")["members"] if member["name"] == f"n{other}")
 
 
 # Without a fault
@@ -240,10 +240,14 @@ def test_a_deleted_lease_is_put_back(lan: Lan, holder: int) -> None:
 
 def test_blocked_gossip_moves_nothing(lan: Lan, holder: int) -> None:
     others = lan.others(holder)
-    block, unblock = ("; ".join(f"ip route {verb} blackhole {lan.address(one)}" for one in others) for verb in ("add", "del"))
+    block, unblock = (
+        "; ".join(f"ip route {verb} blackhole {lan.address(other)}" for other in others) for verb in ("add", "del")
+    )
     with lan.staying(holder):
         with lan.changed(holder, block, unblock):
-            lan.until(lambda: all(member_status(lan, one, holder) != "alive" for one in others), "the others miss the holder")
+            lan.until(
+                lambda: all(member_status(lan, other, holder) != "alive" for other in others), "the others miss the holder"
+            )
             time.sleep(WATCH_SECONDS)
         lan.wait_until_calm()
 

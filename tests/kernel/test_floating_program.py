@@ -125,7 +125,7 @@ def test_a_standby_takes_over_and_opens_no_other_port_on_nftables(tmp_path: Path
             def state() -> str:
                 return f"{node.status().floating} {node.status().problems}"
 
-            until(lambda: any(one.holder and one.standbys for one in node.status().floating), state, SECONDS)
+            until(lambda: any(address.holder and address.standbys for address in node.status().floating), state, SECONDS)
             until(lambda: FLOATING in run_command(["ip", "route", "show", "table", "local"]), state, SECONDS)
             assert observer.ask(FLOATING) == {mac_of(1)}
 

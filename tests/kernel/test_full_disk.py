@@ -49,7 +49,9 @@ def test_a_daemon_serves_while_it_cannot_save_and_saves_when_it_can(tmp_path: Pa
             cluster.wait_until(lambda: addresses(0) == addresses(1) == {f"11.0.0.{number}"}, f"both serve only VIP {number}")
 
         def problems(*kinds: str) -> str:
-            return "\n".join(one["text"] for one in cluster.ask(0, "/v1/status")["problems"] if one["kind"] in kinds)
+            return "\n".join(
+                problem["text"] for problem in cluster.ask(0, "/v1/status")["problems"] if problem["kind"] in kinds
+            )
 
         def restart() -> None:
             cluster.signal(0, signal.SIGKILL)

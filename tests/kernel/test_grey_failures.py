@@ -235,8 +235,8 @@ class Stream:
         self.port, self._version, self._sent = site.new_port(), version, 0
         self.sender = site.socket(client, version, socket.SOCK_DGRAM)
         self.collectors = {node: Collector(site, node, version, self.port, answers=kind == "two-way") for node in nodes}
-        for one in (self.sender, *self.collectors.values()):
-            site.close_later(one.close)
+        for collector in (self.sender, *self.collectors.values()):
+            site.close_later(collector.close)
         site.claim(version, self.port, nodes, UDP_SETTINGS.get(kind, ""), "udp")
         until(lambda: len(site.in_use(self.port)) == 2, site.log)
         until(self._has_arrived, site.log)
@@ -245,7 +245,7 @@ class Stream:
     def _has_arrived(self) -> bool:
         with contextlib.suppress(OSError):  # the route to a new address follows its service
             self.send()
-        return any(one.received for one in self.collectors.values())
+        return any(collector.received for collector in self.collectors.values())
 
     def send(self) -> int:
         self._sent += 1

@@ -174,7 +174,7 @@ async def the_own_link_is_away(day: Day) -> None:
     await asyncio.to_thread(day.cluster.namespaces.take_down, TWINS)
     await asyncio.sleep(LINK_AWAY_SECONDS)
     # A VIP that fails closed has been told to refuse new connections while its checks fail.
-    waiting = asyncio.create_task(day.visits(one for one in day.clients if one.service.kind is not FAILING_CLOSED))
+    waiting = asyncio.create_task(day.visits(client for client in day.clients if client.service.kind is not FAILING_CLOSED))
     await asyncio.sleep(2)
     await asyncio.to_thread(day.cluster.namespaces.bring_up, TWINS)
     await waiting

@@ -65,7 +65,7 @@ class Site(BalancedHost):
 
     def wait_gone(self, at: tuple[str, int]) -> None:
         with self.cluster.table(HOST) as table:
-            self.wait(lambda: at not in {(one.key.address, one.key.port) for one in table.snapshot()})
+            self.wait(lambda: at not in {(service.key.address, service.key.port) for service in table.snapshot()})
         self.wait(lambda: not self.is_listed(at))
 
     def connect(self, at: tuple[str, int], node: int = OUTSIDE) -> socket.socket:
@@ -272,7 +272,7 @@ def test_forwarding_stays_off_and_is_reported(site: Site) -> None:
             assert read_sysctl("net.ipv4.ip_forward") == "0"
         finally:
             write_sysctl("net.ipv4.ip_forward", "1")
-        assert [one.severity for one in check_host_ports(settings, None)] == [Severity.OK]
+        assert [finding.severity for finding in check_host_ports(settings, None)] == [Severity.OK]
     site.wait(lambda: "host.ports" not in site.problems())
 
 
@@ -284,7 +284,7 @@ def test_operators_see_the_port_and_a_drain_waits_for_its_connections(site: Site
     assert f"leads to {WEB}" in traced.stdout
 
     def active() -> int:
-        (vip,) = (one for one in site.cluster.ask(HOST, "/v1/backends")["vips"] if one["vip"] == WEB)
+        (vip,) = (vip for vip in site.cluster.ask(HOST, "/v1/backends")["vips"] if vip["vip"] == WEB)
         return sum(row["connections"]["active"] for row in vip["backends"])
 
     with site.connect(at) as held, DaemonClient(site.cluster.socket(HOST)) as api:

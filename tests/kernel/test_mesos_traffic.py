@@ -117,8 +117,8 @@ def test_no_new_connection_fails_when_an_agents_host_dies(tmp_path: Path) -> Non
             wait_for_more(attempts)
 
     for host in CLIENTS:
-        assert VICTIM.id in {one.outcome for one in attempts[host]}, "the host had no traffic when it died"
-        unanswered = [one for one in attempts[host] if one.outcome not in {SURVIVOR.id, VICTIM.id}]
+        assert VICTIM.id in {attempt.outcome for attempt in attempts[host]}, "the host had no traffic when it died"
+        unanswered = [attempt for attempt in attempts[host] if attempt.outcome not in {SURVIVOR.id, VICTIM.id}]
         # No balancer can save a connection that the dying host had already accepted. Each thread can have one of those.
-        assert all(one.was_accepted_before_death for one in unanswered), f"n{host}: {unanswered}"
+        assert all(attempt.was_accepted_before_death for attempt in unanswered), f"n{host}: {unanswered}"
         assert len(unanswered) <= 2, f"n{host}: {unanswered}"

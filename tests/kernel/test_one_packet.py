@@ -82,7 +82,11 @@ def test_all_datagrams_arrive_after_daemons_come_and_go(
     def expect(without_flag: set[tuple[int, tuple[int, int]]]) -> None:
         for key, log in logs.items():
             log.wait_for(TOGETHER if key in without_flag else SPREAD)
-        until(lambda: [one["kind"] for one in cluster.ask(HOST, "/v1/status")["problems"]].count("ops") == len(without_flag))
+        until(
+            lambda: (
+                [problem["kind"] for problem in cluster.ask(HOST, "/v1/status")["problems"]].count("ops") == len(without_flag)
+            )
+        )
 
     alone = {(4, MIXED), (6, MIXED)} if packet_filter == "nft" else set()
     beside_a_node = alone if packet_filter == "nft" else {(4, REMOTE)}

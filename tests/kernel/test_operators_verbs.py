@@ -46,9 +46,9 @@ def rows(cluster: DaemonCluster, node: int) -> dict[str, int]:
     with cluster.table(node) as table:
         snapshot = table.snapshot()
         return {
-            f"{one.key.address} {row.address}:{row.port}": row.weight
-            for one in snapshot
-            for row in snapshot.destinations(one.key)
+            f"{service.key.address} {row.address}:{row.port}": row.weight
+            for service in snapshot
+            for row in snapshot.destinations(service.key)
         }
 
 
@@ -106,7 +106,7 @@ def settled(cluster: DaemonCluster) -> None:
 
 def test_members_and_vips(cluster: DaemonCluster) -> None:
     members = asked(cluster, 1, "members", "list")["members"]
-    assert [(one["name"], one["me"], one["status"], one["backends"]) for one in members] == [
+    assert [(member["name"], member["me"], member["status"], member["backends"]) for member in members] == [
         ("n1", True, "alive", 1),
         ("n0", False, "alive", 1),
     ]
@@ -151,7 +151,7 @@ def test_events_are_streamed_live(cluster: DaemonCluster) -> None:
         return cluster.ask(1, "/v1/events?format=json&since=0")["events"]
 
     def all_are_in() -> bool:
-        return [one["kind"] for one in events() if one["kind"] in {"backend_out", "backend_in"}][-1:] != ["backend_out"]
+        return [event["kind"] for event in events() if event["kind"] in {"backend_out", "backend_in"}][-1:] != ["backend_out"]
 
     cluster.wait_until(all_are_in, "the events of earlier tests, which follow the kernel's table, are out of the way")
     last = events()[-1]["id"]
@@ -230,7 +230,7 @@ def contents(path: Path) -> tuple[dict[str, str], dict[str, dict[str, Any]]]:
     """The members of an archive, without their directory, and the parts of its manifest by name."""
     with tarfile.open(path) as archive:
         files = {entry.name.partition("/")[2]: archive.extractfile(entry).read().decode() for entry in archive}  # type: ignore[union-attr]
-    return files, {one["name"]: one for one in json.loads(files["MANIFEST.json"])["parts"]}
+    return files, {part["name"]: part for part in json.loads(files["MANIFEST.json"])["parts"]}
 
 
 def test_the_archive_has_what_a_diagnosis_needs(cluster: DaemonCluster, tmp_path: Path) -> None:
@@ -240,9 +240,9 @@ def test_the_archive_has_what_a_diagnosis_needs(cluster: DaemonCluster, tmp_path
         cluster.wait_until(lambda: counted(cluster, 0) >= 1, "the kernel has counted the connection")
         minuteman(cluster, 0, *words)
     files, parts = contents(target)
-    failed = {name: one["reason"] for name, one in parts.items() if one["state"] == "failed"}
+    failed = {name: part["reason"] for name, part in parts.items() if part["state"] == "failed"}
     assert failed == {}
-    assert {name for name, one in parts.items() if one["state"] == "ok"} == set(files) - {"MANIFEST.json"}
+    assert {name for name, part in parts.items() if part["state"] == "ok"} == set(files) - {"MANIFEST.json"}
 
     lines = [f"-A -t {VIP}:80 -s rr", *(f"-a -t {VIP}:80 -r {cluster.address(node)}:{PORT} -m -w 1" for node in range(2))]
     assert files["ipvs/rules.txt"].splitlines() == lines
@@ -264,21 +264,21 @@ def test_the_archive_has_what_a_diagnosis_needs(cluster: DaemonCluster, tmp_path
 
     status = json.loads(files["api/status.json"])
     assert (status["node"]["name"], status["members"]["alive"]) == ("n0", 2)
-    assert {one["name"] for one in json.loads(files["api/members.json"])["members"]} == {"n0", "n1"}
+    assert {member["name"] for member in json.loads(files["api/members.json"])["members"]} == {"n0", "n1"}
     assert json.loads(files["api/topology.json"])["version"] == 1
     assert json.loads(files["api/backends.json"])["vips"][0]["vip"] == f"tcp://{VIP}:80"
     assert json.loads(files["api/statistics.json"])["version"] == 1
     assert json.loads(files["api/vips.json"])
-    assert any(one["kind"] == "sync" for one in json.loads(files["api/events.json"])["events"])
+    assert any(event["kind"] == "sync" for event in json.loads(files["api/events.json"])["events"])
     assert "minuteman_members{" in files["api/metrics.txt"]
     configuration = json.loads(files["api/config.json"])["config"]
     assert configuration["node"]["name"] == "n0"
-    assert [one["name"] for one in configuration["source"]] == ["files", "web"]
+    assert [source["name"] for source in configuration["source"]] == ["files", "web"]
     assert "127.0.0.1:9/vips" in files["api/config.json"]
     assert [name for name, text in files.items() if SECRET in text] == []
 
     assert files["logs/file.txt"].splitlines()[-1] in cluster.log(0).splitlines()
-    found = {one["id"]: one["severity"] for one in json.loads(files["doctor.json"])["findings"]}
+    found = {finding["id"]: finding["severity"] for finding in json.loads(files["doctor.json"])["findings"]}
     assert (found["kernel.ipvs"], found["host.device"], found["files.api_socket"]) == ("ok", "ok", "ok")
     assert json.loads(files["versions.json"])["kernel"]["release"] == os.uname().release
 

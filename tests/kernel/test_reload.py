@@ -97,7 +97,9 @@ class Site:
         with self.cluster.table(node) as table:
             snapshot = table.snapshot()
             return {
-                f"{one.key.address} {row.address}": row.weight for one in snapshot for row in snapshot.destinations(one.key)
+                f"{service.key.address} {row.address}": row.weight
+                for service in snapshot
+                for row in snapshot.destinations(service.key)
             }
 
     def until_rows(self, rows: dict[str, int], why: str) -> None:

@@ -118,13 +118,13 @@ def test_one_of_two_hosts_cuts_nothing_without_its_link_and_resets_when_the_othe
     site.places = [place for place in site.places if place[1] == 4]  # the members are known by these addresses
     host.claim(4, PORT, (FIRST,), 'when_all_fail = "refuse"')  # by default, a VIP keeps its last backend
     site.cluster.start([HOST, FIRST])
-    until(lambda: all(host.who(one, PORT, (node,)) == [f"n{FIRST}"] for node, one in site.places), "all are served", 120)
+    until(lambda: all(host.who(place, PORT, (node,)) == [f"n{FIRST}"] for node, place in site.places), "all are served", 120)
     site.cluster.wait_until(lambda: f"n{FIRST}" in str(site.cluster.ask(HOST, "/v1/backends")), "the nodes have met")
     clients = []
-    for node, one in site.places:
-        clients.append(stack.enter_context(host.socket(node, one)))
+    for node, server in site.places:
+        clients.append(stack.enter_context(host.socket(node, server)))
         clients[-1].settimeout(PATIENCE_SECONDS)
-        clients[-1].connect((VIPS[one], PORT))
+        clients[-1].connect((VIPS[server], PORT))
     expect_answers(clients)
 
     if not is_static:  # an entry that looks fresh must not pass for an answer
@@ -139,7 +139,7 @@ def test_one_of_two_hosts_cuts_nothing_without_its_link_and_resets_when_the_othe
     site.cluster.panic([FIRST])
     expect_resets(clients)
     with site.cluster.table(HOST) as table:
-        until(lambda: not any(one.destinations for one in table.statistics().values()), "the table forgets them")
+        until(lambda: not any(counters.destinations for counters in table.statistics().values()), "the table forgets them")
     assert ("PERMANENT" in host.run(HOST, "ip", "neighbour", "show", "to", gateway)) is is_static
 
 

@@ -41,7 +41,7 @@ time.sleep(600)
 def rows(cluster: DaemonCluster, node: int) -> dict[str, int]:
     with cluster.table(node) as table:
         snapshot = table.snapshot()
-        return {str(row.address): row.weight for one in snapshot for row in snapshot.destinations(one.key)}
+        return {str(row.address): row.weight for service in snapshot for row in snapshot.destinations(service.key)}
 
 
 @pytest.fixture

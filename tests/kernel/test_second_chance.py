@@ -192,7 +192,7 @@ class Site(BalancedHost):
                 return 0 in self.weights(port)
 
             until(is_out, "the backend is out")
-        return sum(one.result() for one in tries) > 0
+        return sum(attempt.result() for attempt in tries) > 0
 
     def backend(self, port: int, node: int = FIRST) -> dict[str, Any]:
         rows = [row for vip in self.cluster.ask(HOST, "/v1/backends")["vips"] for row in vip["backends"]]
@@ -670,4 +670,4 @@ def test_vips_apply_watch_gives_second_chances_and_takes_its_rules_with_it(idle_
             finally:
                 watch.terminate()
         assert "retry" not in site.rules().lower()
-    assert {one["id"]: one["severity"] for one in json.loads(report)["findings"]}["host.second_chance"] == "ok"
+    assert {finding["id"]: finding["severity"] for finding in json.loads(report)["findings"]}["host.second_chance"] == "ok"

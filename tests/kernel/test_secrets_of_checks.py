@@ -70,7 +70,7 @@ def test_no_output_has_a_secret(tmp_path) -> None:
         outputs = {path: json.dumps(cluster.ask(0, f"/v1/{path}")).encode() for path in paths}
         minuteman(cluster, 0, "dump", "--config", str(config), "--output", str(tmp_path / "dump.tar.gz"))
         with tarfile.open(tmp_path / "dump.tar.gz") as archive:
-            outputs |= {one.name: archive.extractfile(one).read() for one in archive if one.isfile()}
+            outputs |= {member.name: archive.extractfile(member).read() for member in archive if member.isfile()}
         cluster.signal(0, signal.SIGTERM)
         cluster.wait_ended(0)
         outputs |= {path.name: path.read_bytes() for path in cluster.directory(0).glob("store.db*")}

@@ -41,7 +41,7 @@ def test_every_module_is_there() -> None:
 def test_shipped_sysctls_match_the_daemons() -> None:
     """Under the unit it cannot write: what it wants must be shipped, or be the kernel's own value."""
     shipped = dict(line.split(" = ") for line in lines(SYSTEMD / "sysctl.d/50-minuteman.conf"))
-    wanted = {one.name: one.value for one in sysctls.settings() if one.is_written}
+    wanted = {setting.name: setting.value for setting in sysctls.settings() if setting.is_written}
     assert shipped.items() <= wanted.items()
     for name, value in wanted.items():
         assert shipped.get(name) == value or Path("/proc/sys", name.replace(".", "/")).read_text().strip() == value, name

@@ -66,7 +66,7 @@ def flush(host: TracedHost, chain: str, with_iptables: str) -> None:
 
 
 def steps(report: dict[str, list[dict[str, str]]]) -> list[tuple[str, str, str | None]]:
-    return [(one["kind"], one["result"], one["step"]) for one in report["connections"]]
+    return [(connection["kind"], connection["result"], connection["step"]) for connection in report["connections"]]
 
 
 @versions
@@ -77,7 +77,11 @@ def test_a_healthy_host_loses_nothing_and_is_not_changed(host: TracedHost, versi
     assert steps(host.trace(VIPS[version])) == [("vip", "ok", None), ("backend", "ok", None)]
     report = host.trace(f"TCP://{PLACES[version]}/", CONTAINER)
     # The backend has no route to the container, which does not matter for the VIP.
-    assert [(one["result"], one["needed"]) for one in report["connections"]] == [("ok", True), ("lost", False), ("ok", True)]
+    assert [(connection["result"], connection["needed"]) for connection in report["connections"]] == [
+        ("ok", True),
+        ("lost", False),
+        ("ok", True),
+    ]
     assert not report["lost"]
     assert report["connections"][0]["backend"] == host.backend(version)
     assert host.run(HOST, "sh", "-c", look) == before
@@ -201,12 +205,12 @@ def test_one_of_two_backends_is_bad(host: TracedHost, fault: str, words: str) ->
     host.type(f"ipvsadm -a -t {PLACES[4]} -r {bad} -m")
     with host.firewall(SECOND, 4, "INPUT -p tcp -j DROP") if fault == "silent" else contextlib.nullcontext():
         report = host.trace(PLACES[4], CONTAINER)
-    lost = [one for one in report["connections"] if one["result"] == "lost" and one["needed"]]
-    assert [(one["kind"], one["backend"] or one["to"], one["step"]) for one in lost] == [
+    lost = [connection for connection in report["connections"] if connection["result"] == "lost" and connection["needed"]]
+    assert [(connection["kind"], connection["backend"] or connection["to"], connection["step"]) for connection in lost] == [
         ("vip", bad, "backend"),
         ("backend", bad, "backend"),
     ]
-    assert all(words in one["what"] for one in lost), lost
+    assert all(words in connection["what"] for connection in lost), lost
 
 
 def test_a_backend_on_the_host_itself(own_host: TracedHost) -> None:
@@ -337,7 +341,7 @@ def test_doctor_names_each_policy_until_its_line_is_typed(host: TracedHost) -> N
     host.type("; ".join(f"iptables -P {chain} DROP" for chain in ("INPUT", "OUTPUT", "FORWARD")))
     host.type("ip6tables -A INPUT -p tcp --dport 22 -j DROP; ip6tables -A FORWARD -j REJECT")
     findings = host.firewall_findings()
-    assert [one["severity"] for one in findings] == ["warning"] * 4
+    assert [finding["severity"] for finding in findings] == ["warning"] * 4
     for finding in findings:
         host.type(finding["fix"])
     assert host.firewall_findings() == []
@@ -346,7 +350,9 @@ def test_doctor_names_each_policy_until_its_line_is_typed(host: TracedHost) -> N
 
 def test_doctor_mentions_idle_connections_without_nagging(own_host: TracedHost) -> None:
     def idle(*words: str) -> tuple[str, str]:
-        return next((one["severity"], one["fix"]) for one in own_host.doctor(*words) if one["id"] == "limits.idle")
+        return next(
+            (finding["severity"], finding["fix"]) for finding in own_host.doctor(*words) if finding["id"] == "limits.idle"
+        )
 
     assert idle() == ("info", "")
     assert idle("--set", "ipvs.tcp_timeout_seconds=7500", "--set", "cluster.insecure=true") == ("ok", "")

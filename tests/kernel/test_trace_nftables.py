@@ -47,11 +47,11 @@ def test_a_table_of_nftables(host: TracedHost) -> None:
     try:
         assert "policy drop of chain input" in host.assert_fixed(4, CONTAINER, "firewall", "nftables")["what"]
         findings = host.firewall_findings()
-        assert [one["fix"].split()[5:] for one in findings if "ip6" in one["fix"]] == [
+        assert [finding["fix"].split()[5:] for finding in findings if "ip6" in finding["fix"]] == [
             [chain, "ct", "original", "ip6", "daddr", "fd01::1", "accept"] for chain in ("input", "forward")
         ]
         host.assert_fixed(6, CONTAINER, "firewall", "nftables")
-        host.type("; ".join(one["fix"] for one in findings))
+        host.type("; ".join(finding["fix"] for finding in findings))
         assert host.firewall_findings() == []
     finally:
         host.type("nft delete table inet wall")

@@ -47,7 +47,10 @@ def test_connections_are_counted_and_listed(listener: socket.socket) -> None:
         assert (statistics.counters.connections, found.counters.connections) == (3, 3)
         assert statistics.counters.in_packets >= 7
         assert found.connections.active + found.connections.inactive == 3
-        listed = {(one.client_port, one.virtual, one.virtual_port, one.destination) for one in table.connections()}
+        listed = {
+            (connection.client_port, connection.virtual, connection.virtual_port, connection.destination)
+            for connection in table.connections()
+        }
         assert listed == {(client.getsockname()[1], VIP, 80, VIP) for client in clients}
         table.zero(WEB.key)
         assert table.statistics(WEB.key)[WEB.key].counters == Counters()

@@ -226,8 +226,8 @@ def test_removed_rows_drain_while_they_have_connections(watch: Callable[..., Wat
         peers = [server.accept()[0] for server in servers]
         put(web, vip(1, drain=600))
         becomes(rules(1), rules(2, weight=0).splitlines(keepends=True)[1])
-        for one in (*clients, *peers):
-            one.close()
+        for sock in (*clients, *peers):
+            sock.close()
         becomes(rules(1))
     assert watcher.end() == 0
 

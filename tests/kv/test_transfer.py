@@ -71,7 +71,7 @@ async def test_importing_invalid_json_is_rejected(text: str) -> None:
 def test_a_counter_is_brought_to_its_value_however_far_it_is() -> None:
     for there, wanted in ((None, 5), (7, -3), (0, 3 * AMOUNT_MAX + 1), (-AMOUNT_MAX, AMOUNT_MAX)):
         additions = _operations(SharedKey.counter("c"), wanted, there)
-        assert (there or 0) + sum(one.amount for one in additions if isinstance(one, Add)) == wanted
+        assert (there or 0) + sum(addition.amount for addition in additions if isinstance(addition, Add)) == wanted
     fields = _operations(SharedKey.map("m"), {SharedKey.counter("c"): 2}, {SharedKey.counter("c"): 1})
-    assert [type(one).__name__ for one in fields] == ["Remove", "InMap"]
+    assert [type(field).__name__ for field in fields] == ["Remove", "InMap"]
     assert fields[1] == InMap(SharedKey(Kind.COUNTER, "c"), Add(2))

@@ -192,7 +192,7 @@ class Cluster:
     def partition(self, *groups: Iterable[int]) -> None:
         """Let nothing through between these groups."""
         where = {number: place for place, group in enumerate(groups) for number in group}
-        self.cut = {(one, other) for one in where for other in where if where[one] != where[other]}
+        self.cut = {(address, other) for address in where for other in where if where[address] != where[other]}
 
     def notified(self, number: int, kind: type[_T]) -> list[_T]:
         """What a node told its user, of one kind."""

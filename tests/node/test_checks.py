@@ -54,12 +54,12 @@ async def test_a_replica_is_no_problem_until_it_has_no_role_at_all(tmp_path):
     replicas = VIP.tcp("198.18.0.2", 80, [ONE, TWO], by_file(tmp_path, "replica"))
 
     def in_other_roles():
-        return sum(one.has_other_role for one in parts_of(node).runner.state.exclusions)
+        return sum(exclusion.has_other_role for exclusion in parts_of(node).runner.state.exclusions)
 
     async with open_node(kernel=FakeKernel(real_checks=True)) as node:
         await node.set_vips([primary, replicas])
         await until_async(lambda: in_other_roles() == 2)
-        assert [one.text for one in (await node.status()).problems] == []
+        assert [problem.text for problem in (await node.status()).problems] == []
         (tmp_path / "replica-10.0.0.6").unlink()
         assert "10.0.0.6" in await problem(node, "backends")
 
@@ -91,7 +91,7 @@ async def test_no_secret_of_a_check_is_shown_or_leaves_its_node(tmp_path, caplog
         member("b", FakeKernel(), a, settings={"health": {"check": "http:/up?key=hush"}}) as b,
     ):
         await a.set_vips([VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 80)], settings)])
-        await until_async(lambda: any("unreachable" in one.reason for one in vip_verdicts(parts_of(b).runner).values()))
+        await until_async(lambda: any("unreachable" in verdict.reason for verdict in vip_verdicts(parts_of(b).runner).values()))
         assert b"hush" not in b"".join(parts_of(a).runner.store.own().values())
         for name, node in (("a", a), ("b", b)):
             async with serving(node, tmp_path):

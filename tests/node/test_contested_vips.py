@@ -19,7 +19,7 @@ RULE = {"vip_networks": ["198.18.0.0/24"], "backend_networks": ["10.0.0.0/24"]}
 def backends_at_start(settings: dict[str, Any]) -> set[str]:
     with open_node(kernel=FakeKernel(), settings=settings) as node:
         until(lambda: bool(node.vips() or node.backends().refused))
-        return {one.address for vip in node.vips() for one in vip.backends}
+        return {backend.address for vip in node.vips() for backend in vip.backends}
 
 
 @pytest.mark.trio

@@ -61,7 +61,7 @@ async def test_each_mistake_is_logged_once(tmp_path, caplog, monkeypatch):
         await until_async(lambda: addresses(kernel) == ["198.18.0.2"])
         save(tmp_path, "[vip]\n")
         await until_async(lambda: parts_of(node).runner.events.counts["source_failing"])
-        assert [one.kind for one in (await node.status()).problems] == ["source_failing"]
+        assert [problem.kind for problem in (await node.status()).problems] == ["source_failing"]
         assert (caplog.text.count("unknown key 'shape'"), caplog.text.count("write [[vip]]")) == (1, 1)
         save(tmp_path, "".join(VIP.format(f"198.18.1.{number}") + "size = 1\n" for number in range(25)))
         await until_async(lambda: "5 more lines" in caplog.text)

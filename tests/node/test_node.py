@@ -203,13 +203,13 @@ async def test_operations_have_reached_the_kernel_when_they_return():
         await node.set_weight("10.0.0.6:8080", 7)
         assert rows(kernel)["198.18.0.1:80"] == {"10.0.0.5": 0, "10.0.0.6": 7}
         ((vip,), (drain,)) = await node.vips(), await node.drains()
-        assert [(one.state, one.effective_weight) for one in vip.backends] == [("held", 0), ("in", 7)]
+        assert [(backend.state, backend.effective_weight) for backend in vip.backends] == [("held", 0), ("in", 7)]
         assert (drain.backend, drain.reason, vip.counts.in_) == ("10.0.0.5:8080", "new disk", 1)
         await node.undrain(backend="10.0.0.5:8080", vip="tcp://198.18.0.1:80")
         await node.set_weight("10.0.0.6:8080", None)
         assert rows(kernel) == BOTH
         await node.drain(node="web1")
-        assert [(one.name, one.drained) for one in await node.members()] == [("web1", True)]
+        assert [(member.name, member.drained) for member in await node.members()] == [("web1", True)]
 
 
 async def test_operations_on_what_is_not_there_are_refused():

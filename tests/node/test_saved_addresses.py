@@ -13,7 +13,7 @@ pytestmark = pytest.mark.trio
 
 def served(node):
     claims = node.runner.parts.builder.judgement.accepted
-    return {(str(claim.vip.key), str(one.key), one.weight) for claim in claims for one in claim.vip.backends}
+    return {(str(claim.vip.key), str(backend.key), backend.weight) for claim in claims for backend in claim.vip.backends}
 
 
 async def test_edits_take_effect_with_the_addresses_from_before_the_restart(tmp_path, monkeypatch):

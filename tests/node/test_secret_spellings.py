@@ -185,7 +185,7 @@ async def test_the_log_the_api_the_dump_and_the_store_of_two_nodes(tmp_path, cap
         ):
             await a.set_vips(vips)
             await until_async(
-                lambda: sum("exited" in one.reason for one in vip_verdicts(parts_of(b).runner).values()) == len(vips)
+                lambda: sum("exited" in verdict.reason for verdict in vip_verdicts(parts_of(b).runner).values()) == len(vips)
             )
             assert MARKS[0] not in repr(parts_of(b).runner.store.entries())
             for name, node in (("a", a), ("b", b)):

@@ -153,8 +153,8 @@ def test_the_daemons_page_has_all_of_its_verb_and_names_the_others() -> None:
     codes = re.findall(r"(?m)^  (\d+) ", root.epilog or "")
     assert {"0", "6", "78"} <= set(re.findall(r"(?m)^\.B (\d+)$", plain)) <= set(codes)
     for name in re.findall(r"(?m)^  ([A-Z][A-Z0-9, ]+?)   ", epilog):
-        for one in name.split(", "):
-            assert f"SIG{one}" in plain, one
+        for spelling in name.split(", "):
+            assert f"SIG{spelling}" in plain, spelling
     others = plain.split(".SH OTHER VERBS\n")[1].split("\n.SH ")[0]
     for verb in root.list_commands(context):
         assert verb == "run" or re.search(rf"(?m)^\.BR? .*\b{re.escape(verb)}\b", others), verb

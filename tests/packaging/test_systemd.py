@@ -31,10 +31,10 @@ def installed(directory: Path, *drop_ins: Path) -> Path:
         text = unit.read_text()
         assert text.count("ExecStart=/usr/bin/minuteman run") == 1
         (directory / unit.name).write_text(text.replace("/usr/bin/minuteman", tool("true")))
-    for one in drop_ins:
+    for drop_in in drop_ins:
         below = directory / "minuteman.service.d"
         below.mkdir(exist_ok=True)
-        (below / one.name).write_text(one.read_text())
+        (below / drop_in.name).write_text(drop_in.read_text())
     return directory / "minuteman.service"
 
 
@@ -117,8 +117,8 @@ def test_the_template_differs_only_where_it_must() -> None:
 def test_the_user_and_the_directories_are_made(tmp_path: Path) -> None:
     for name in ("sysusers", "tmpfiles"):
         (tmp_path / f"usr/lib/{name}.d").mkdir(parents=True)
-        for one in (SYSTEMD / f"{name}.d").glob("*.conf"):
-            (tmp_path / f"usr/lib/{name}.d" / one.name).write_text(one.read_text())
+        for drop_in in (SYSTEMD / f"{name}.d").glob("*.conf"):
+            (tmp_path / f"usr/lib/{name}.d" / drop_in.name).write_text(drop_in.read_text())
     (tmp_path / "etc/minuteman").mkdir(parents=True)
     keys = [tmp_path / "etc/minuteman" / name for name in ("cluster.key", "keyring")]
     for key in keys:

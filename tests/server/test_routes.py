@@ -219,7 +219,7 @@ async def test_two_nodes_of_one_name_are_told_apart_by_their_ids(tmp_path: Path)
         status, error = await refused(client, "POST", "/v1/drain", body={"node": "two"})
         assert (status, error["code"]) == (409, "ambiguous")
         await client.json("POST", "/v1/drain", body={"node": str(DEAD)})
-        labels = {one["id"]: one["label"] for one in (await client.json("GET", "/v1/members"))["members"]}
+        labels = {member["id"]: member["label"] for member in (await client.json("GET", "/v1/members"))["members"]}
         await client.json("POST", "/v1/drain", body={"node": labels[str(OTHER)]})
 
 
@@ -277,8 +277,8 @@ async def test_backends_since_lists_only_changes(tmp_path: Path) -> None:
 async def test_statistics_list_backends_of_selected_vips(tmp_path: Path) -> None:
     async with unix_api(tmp_path, Double()) as (client, _):
         asked = [await client.json("GET", f"/v1/statistics{query}") for query in ("", f"?of=x&of={WEB}", "?of=")]
-    assert [len(one["services"][0]["backends"]) for one in asked] == [1, 1, 0]
-    assert [one["services"][0]["connections_total"] for one in asked] == [20] * 3
+    assert [len(request["services"][0]["backends"]) for request in asked] == [1, 1, 0]
+    assert [request["services"][0]["connections_total"] for request in asked] == [20] * 3
 
 
 @pytest.mark.trio

@@ -40,8 +40,8 @@ def doubts_have_no_limit(patch: pytest.MonkeyPatch) -> None:
     """Overloaded and waiting backends stay out, as long as one other is left."""
 
     def without_doubtful(group: Sequence[Candidate], *_: object) -> list[Candidate]:
-        answering = [one for one in group if one.trouble < Trouble.FLAPPING]
-        return answering or [min(group, key=lambda one: one.trouble)]
+        answering = [candidate for candidate in group if candidate.trouble < Trouble.FLAPPING]
+        return answering or [min(group, key=lambda candidate: candidate.trouble)]
 
     right = choice._without_doubtful
     patch.setattr(

@@ -45,8 +45,10 @@ def test_live_backends_are_kept_and_dead_ones_removed() -> None:
         outcomes = list(pool.map(run_seed, range(SEEDS), chunksize=5))
     print(f"{SEEDS} seeds in {time.perf_counter() - began:.1f} s", file=sys.stderr)  # noqa: T201 - progress
     failed = [outcome for outcome in outcomes if outcome.findings]
-    told = "\n".join("\n".join((f"== seed {one.seed}", *one.story[-30:], *one.findings[:5])) for one in failed[:3])
-    assert not failed, f"{told}\n{len(failed)} of {SEEDS} seeds failed: {[one.seed for one in failed]}"
+    told = "\n".join(
+        "\n".join((f"== seed {outcome.seed}", *outcome.story[-30:], *outcome.findings[:5])) for outcome in failed[:3]
+    )
+    assert not failed, f"{told}\n{len(failed)} of {SEEDS} seeds failed: {[outcome.seed for outcome in failed]}"
     for judged in outcomes[0].judged:
         share = RARELY_JUDGED.get(judged, 1 / 3)
         assert sum(bool(outcome.judged[judged]) for outcome in outcomes) > share * SEEDS, judged

@@ -27,8 +27,8 @@ def test_nobody_is_suspected_and_each_node_sends_few_versions_of_its_record() ->
         world = Simulation(seed, nodes=NODES, start_within_seconds=3.0)
         world.run(seconds=5.0)
         metrics = [process.node.metrics() for process in world.processes]
-        assert all(one["members_alive"] == NODES - 1 and not one["suspicions_total"] for one in metrics)
-        versions.append(sum(one["records_new_total"] for one in metrics) / (NODES * (NODES - 1)))
+        assert all(counters["members_alive"] == NODES - 1 and not counters["suspicions_total"] for counters in metrics)
+        versions.append(sum(counters["records_new_total"] for counters in metrics) / (NODES * (NODES - 1)))
     assert fmean(versions) < 4.6, "if every change of a link is published at once, it is more than five"
 
 

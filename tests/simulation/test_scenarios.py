@@ -50,7 +50,7 @@ def test_the_cluster_converges_in_every_scenario(pool: Executor, family: str) ->
             failed.append(outcome)
     print(f"{family}: {len(seeds)} seeds in {time.perf_counter() - began:.1f} s", file=sys.stderr)  # noqa: T201 - progress
     stories = "\n".join(outcome.report() for outcome in failed[:STORIES_SHOWN])
-    again = ",".join(str(outcome.scenario.seed) for outcome in sorted(failed, key=lambda one: one.scenario.seed))
+    again = ",".join(str(outcome.scenario.seed) for outcome in sorted(failed, key=lambda outcome: outcome.scenario.seed))
     assert not failed, f"{stories}\n{len(failed)} of {len(seeds)} seeds failed: make simulate SEEDS={again}"
     assert {name for name in ALWAYS_JUDGED | ALSO_JUDGED[family] if not judged[name]} == set()
 

@@ -32,16 +32,16 @@ def test_a_layered_dict_is_a_dict(
     layered = Layered(base, own, gone)
     plain = {key: value for key, value in {**base, **own}.items() if key not in gone}
     for step, key, value in steps:
-        for one in (layered, plain):
+        for table in (layered, plain):
             match step:
                 case "set":
-                    one[key] = value
+                    table[key] = value
                 case "setdefault":
-                    one.setdefault(key, value)
-                case "del" if key in one:
-                    del one[key]
+                    table.setdefault(key, value)
+                case "del" if key in table:
+                    del table[key]
                 case "pop":
-                    one.pop(key, None)
+                    table.pop(key, None)
         assert layered.get(key, -1) == plain.get(key, -1)
         assert (key in layered) == (key in plain)
         assert len(layered) == len(plain)

@@ -69,7 +69,7 @@ def run_seed(seed: int) -> Outcome:
 def play(world: Simulation, act: list[Operation | Write]) -> None:
     began = end = world.now
     for operation in act:
-        world.call_at(began + operation.time, lambda one: one.apply(world), operation)
+        world.call_at(began + operation.time, lambda operation: operation.apply(world), operation)
         end = max(end, began + operation.time + (operation.seconds if isinstance(operation, Pause) else 0.0))
     world.run_until(end + POLL_SECONDS)
 
@@ -132,11 +132,11 @@ def test_a_replica_that_differs_is_found() -> None:
     cores[0].replica.change_own({"k": b"1"})
     cores[1].replica.shared.update(TOKENS, [], 0.0)
     found = list(agree.unsettled())
-    assert len([one for one in found if "lacks k" in one]) == 2
+    assert len([finding for finding in found if "lacks k" in finding]) == 2
     Write(0.0, 1, {"x": b"1"}).apply(world)
     world.run(seconds=1.0)
     cores[1].replica.owners.lapse(cores[1].me.id)
-    assert any("still has x" in one or "lacks x" in one for one in agree.unsettled())
+    assert any("still has x" in finding or "lacks x" in finding for finding in agree.unsettled())
 
 
 def test_an_entry_that_comes_back_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -155,8 +155,8 @@ def test_an_entry_that_comes_back_is_found(monkeypatch: pytest.MonkeyPatch) -> N
     cores[1].replica.owners.receive(LogPart(log.owner, log.epoch, log.base, 0, low + 1, low + 1, old))
     returns.core_changed(cores[1])
     found = list(chain(returns.concluded()))
-    assert any("back to" in one for one in found)
-    assert any("again, which had gone" in one for one in found)
+    assert any("back to" in finding for finding in found)
+    assert any("again, which had gone" in finding for finding in found)
 
 
 def _apply_anything(log: object, change: Change) -> bool:
@@ -172,4 +172,4 @@ def test_an_element_that_comes_back_is_found() -> None:
     world.run(seconds=1.0)
     assert list(returns.concluded()) == []
     Write(0.0, 2, (TOKENS, AddElement(b"x"))).apply(world)
-    assert any("has b'x' again" in one for one in returns.concluded())
+    assert any("has b'x' again" in finding for finding in returns.concluded())

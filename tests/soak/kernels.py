@@ -42,11 +42,13 @@ class Kernels:
         """Its table, by service."""
         snapshot = self._tables[node].snapshot()
         return {
-            f"{one.key.address}:{one.key.port}": Held(
-                one.scheduler,
-                frozenset((name_of(row.address, row.port, self._names), row.weight) for row in snapshot.destinations(one.key)),
+            f"{service.key.address}:{service.key.port}": Held(
+                service.scheduler,
+                frozenset(
+                    (name_of(row.address, row.port, self._names), row.weight) for row in snapshot.destinations(service.key)
+                ),
             )
-            for one in snapshot
+            for service in snapshot
         }
 
     def read_by_ipvsadm(self, node: int) -> dict[str, Held]:

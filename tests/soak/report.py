@@ -37,12 +37,12 @@ def summary_lines(summary: dict[str, Any]) -> Iterator[str]:
         for text, count in summary[title].items():
             yield f"{title.replace('_', ' ')}: {count} x {text}"
     yield "memory of each node's longest life:  minutes  first KiB  last KiB  KiB a minute  descriptors"
-    for one in summary["memory"]:
-        slope = "(too young)" if one["kib_per_minute"] is None else f"{one['kib_per_minute']:.1f}"
-        name = f"n{one['node']}"
+    for row in summary["memory"]:
+        slope = "(too young)" if row["kib_per_minute"] is None else f"{row['kib_per_minute']:.1f}"
+        name = f"n{row['node']}"
         yield (
-            f"{name:>34}   {one['minutes']:7.1f}  {one['first_kib']:9}  {one['last_kib']:8}  {slope:>12}  "
-            f"{one['descriptors']:11}"
+            f"{name:>34}   {row['minutes']:7.1f}  {row['first_kib']:9}  {row['last_kib']:8}  {slope:>12}  "
+            f"{row['descriptors']:11}"
         )
     for name, tail in list(summary["logs"].items())[:_LOGS_SHOWN]:
         yield f"--- the end of {name}'s log"

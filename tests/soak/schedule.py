@@ -252,7 +252,7 @@ def _weight(plan: Planner, at: float) -> list[Step]:
     port = plan.port_of(nodes[0], vip)
     plan.later(1, Step(plan.seconds(0, 4), Kind.CLEAR_WEIGHT, nodes, vip=vip, port=port))
     weights = [plan.some(0, 100) for _ in range(plan.some(1, 3))]
-    return [Step(at + 0.2 * turn, Kind.WEIGHT, nodes, vip=vip, port=port, weight=one) for turn, one in enumerate(weights)]
+    return [Step(at + 0.2 * turn, Kind.WEIGHT, nodes, vip=vip, port=port, weight=weight) for turn, weight in enumerate(weights)]
 
 
 def _broken_source(plan: Planner, at: float) -> list[Step]:

@@ -299,7 +299,7 @@ class Soak(ABC):
                 "worst_seconds": round(self.worst_request_seconds, 3),
             },
             "convergence": {
-                "times": [round(one, 2) for one in self.convergence.times],
+                "times": [round(seconds, 2) for seconds in self.convergence.times],
                 "worst_seconds": round(self.convergence.worst_seconds, 2),
                 "allowed_seconds": self.convergence.deadline_seconds,
             },
@@ -323,7 +323,7 @@ class Soak(ABC):
                 }
                 for life in self.memory.longest
             ],
-            "findings": [{"checker": one.checker, "node": one.node, "text": one.text} for one in self.findings],
+            "findings": [{"checker": finding.checker, "node": finding.node, "text": finding.text} for finding in self.findings],
             "logs": {f"n{node}": tail for node, tail in sorted(self.tails.items())},
         }
 

@@ -89,7 +89,7 @@ class SteadyClient:
         with contextlib.suppress(OSError):
             port = connection.getsockname()[1]
         with _CONNECTIONS.open() as lines:
-            for one in parse_connections(lines):
-                if one.client_port == port and (one.virtual, one.virtual_port) == self._target:
-                    return self._nodes.get(one.destination)
+            for entry in parse_connections(lines):
+                if entry.client_port == port and (entry.virtual, entry.virtual_port) == self._target:
+                    return self._nodes.get(entry.destination)
         return None

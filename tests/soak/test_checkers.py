@@ -59,7 +59,7 @@ def test_foreign_services() -> None:
 def test_requests(failure: Failure, is_found: bool) -> None:
     checker = RequestsServed(5)
     checker.out_of_reach(3, 100)
-    assert [one.node for one in checker.judge(failure)] == ([failure.node] if is_found else [])
+    assert [finding.node for finding in checker.judge(failure)] == ([failure.node] if is_found else [])
     assert checker.excused == (not is_found)
 
 

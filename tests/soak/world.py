@@ -188,9 +188,9 @@ class World:
         for number in self.up:
             for vip, rows in self.nodes[number].document.items():
                 claims.setdefault(vip, []).append(_Claim(number, rows, reached=True))
-        for one in self._gone:
-            for vip, rows in one.document.items():
-                gone.setdefault(vip, []).append(_Claim(one.node, rows, reached=False))
+        for entry in self._gone:
+            for vip, rows in entry.document.items():
+                gone.setdefault(vip, []).append(_Claim(entry.node, rows, reached=False))
         found: dict[str, frozenset[Held | None]] = {}
         for vip in sorted(claims.keys() | gone.keys()):
             stated, maybe = claims.get(vip, []), gone.get(vip, [])
@@ -222,7 +222,7 @@ def difference(expected: Expected, seen: Mapping[str, Held]) -> str:
     for vip in sorted(expected.keys() | seen.keys()):
         right, there = expected.get(vip, frozenset({None})), seen.get(vip)
         if there not in right:
-            wanted = " or ".join(sorted("nothing" if one is None else str(one) for one in right))
+            wanted = " or ".join(sorted("nothing" if item is None else str(item) for item in right))
             lines.append(f"{vip} is {'not there' if there is None else there}, and should be {wanted}")
     return "; ".join(lines)
 

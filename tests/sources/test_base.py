@@ -73,7 +73,7 @@ def test_an_intermittent_reader_gets_the_last_state_and_no_repeats(steps: list[i
             with trio.move_on_after(0.001):
                 seen.append(await anext(latest))
         assert seen[-1:] == put[-1:]
-        assert all(one != other for one, other in pairwise(seen))
+        assert all(earlier != other for earlier, other in pairwise(seen))
 
     trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
 

@@ -44,7 +44,7 @@ def misnamed(spec):
 def trust_in(source):
     """Whether a node takes the source's backends, lets it claim addresses, and applies its removals at once."""
     config, readers, *_ = read_arguments({}, networks=(), sources={"it": source}, settings={}, private_state=None)
-    readers |= {one.name: composition.reader_of(one) for one in config.sources if one.name not in readers}
+    readers |= {source.name: composition.reader_of(source) for source in config.sources if source.name not in readers}
     runner = partial(SourceRunner, events=EventLog(), changed=lambda: None)
     snapshot = composition.sources(config, readers, before={}, make_runner=runner).snapshots()[0]
     return snapshot.vouch, composition.policy_of(config).rules[0].source == "it", snapshot.gives_orders

@@ -68,7 +68,7 @@ def test_only_a_file_takes_a_name(name):
 def test_a_list_is_one_entry_for_each_item(listen):
     entry = {"backend": ["10.0.0.5"], "scheduler": "rr"}
     short = parse_document({"vip": [entry | {"listen": listen}]}, "")
-    long = parse_document({"vip": [entry | {"listen": one} for one in listen]}, "")
+    long = parse_document({"vip": [entry | {"listen": text} for text in listen]}, "")
     assert (short.vips, short.unknown, len(short.problems)) == (long.vips, long.unknown, len(listen) - 2)
     assert [vip.backends[0].port for vip in short.vips] == [80, 53]
 

@@ -15,8 +15,8 @@ def decode(data: bytes, cuts: list[int], event_max: int = 1000) -> tuple[list[Se
     decoder = EventDecoder(event_max)
     places = sorted({0, len(data), *(cut % (len(data) + 1) for cut in cuts)})
     found: list[ServerEvent] = []
-    for one, other in pairwise(places):
-        found += decoder.feed(data[one:other])
+    for start, other in pairwise(places):
+        found += decoder.feed(data[start:other])
     return found, decoder.dropped, decoder.comments, decoder.retry_seconds
 
 

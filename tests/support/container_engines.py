@@ -202,13 +202,13 @@ class EngineDouble:
             )
         elif place == "/containers/json":
             keys = {
-                "State": lambda one: one["State"]["Status"],
-                "Names": lambda one: [one["Name"]],
-                "Id": lambda one: one["Id"],
+                "State": lambda container: container["State"]["Status"],
+                "Names": lambda container: [container["Name"]],
+                "Id": lambda container: container["Id"],
             }
             rows = [
-                {key: get(one) for key, get in keys.items()} | {"Labels": one["Config"]["Labels"]}
-                for one in self._containers.values()
+                {key: get(container) for key, get in keys.items()} | {"Labels": container["Config"]["Labels"]}
+                for container in self._containers.values()
             ]
             await self._json(reply, rows, fault)
         else:

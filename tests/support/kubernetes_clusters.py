@@ -92,9 +92,9 @@ class Hand:
     async def write(self, *objects: Json) -> None:
         """Make them, or replace those of that name."""
         async with HttpClient(self._cluster.url, self._cluster.admin) as client:
-            for one in objects:
-                path, meta = path_of(one, self._cluster.slices), one["metadata"]
-                body = versioned(one, self._cluster.slices)
+            for item in objects:
+                path, meta = path_of(item, self._cluster.slices), item["metadata"]
+                body = versioned(item, self._cluster.slices)
                 try:
                     known = await client.json("GET", f"{path}/{meta['name']}")
                 except HttpError:
@@ -113,8 +113,8 @@ class Hand:
 
     async def delete(self, *objects: Json) -> None:
         async with HttpClient(self._cluster.url, self._cluster.admin) as client:
-            for one in objects:
-                await client.json("DELETE", f"{path_of(one, self._cluster.slices)}/{one['metadata']['name']}")
+            for item in objects:
+                await client.json("DELETE", f"{path_of(item, self._cluster.slices)}/{item['metadata']['name']}")
 
 
 def path_of(one: Json, slices: str) -> str:
@@ -165,24 +165,24 @@ class RealCluster:
     async def let_in(self, *, may_read: bool) -> None:
         """By the role of our page, which has to be enough."""
         async with HttpClient(self.url, self.admin) as client:
-            for one in objects_of_the_page():
-                path = f"/apis/{one['apiVersion']}/{one['kind'].lower()}s"
-                if one["kind"] == "ClusterRoleBinding":
-                    one["subjects"] = [{"kind": "User", "name": "minuteman", "apiGroup": "rbac.authorization.k8s.io"}]
-                elif one["kind"] != "ClusterRole":
+            for item in objects_of_the_page():
+                path = f"/apis/{item['apiVersion']}/{item['kind'].lower()}s"
+                if item["kind"] == "ClusterRoleBinding":
+                    item["subjects"] = [{"kind": "User", "name": "minuteman", "apiGroup": "rbac.authorization.k8s.io"}]
+                elif item["kind"] != "ClusterRole":
                     continue
                 if may_read:
-                    await client.json("POST", path, body=one)
+                    await client.json("POST", path, body=item)
                 else:
-                    await client.json("DELETE", f"{path}/{one['metadata']['name']}")
+                    await client.json("DELETE", f"{path}/{item['metadata']['name']}")
 
     async def fill(self, *objects: Json) -> None:
         waiting = iter(objects)
         async with HttpClient(self.url, self.admin) as client, trio.open_nursery() as nursery:
 
             async def work() -> None:
-                for one in waiting:
-                    await client.json("POST", path_of(one, self.slices), body=versioned(one, self.slices))
+                for item in waiting:
+                    await client.json("POST", path_of(item, self.slices), body=versioned(item, self.slices))
 
             for _ in range(8):  # each takes the server some milliseconds
                 nursery.start_soon(work)
@@ -191,9 +191,9 @@ class RealCluster:
         """Remove all that tests have written, and the reader's rights."""
         await self.let_in(may_read=False)
         async with HttpClient(self.url, self.admin) as client:
-            for one in (service(""), endpoints("", {})):
+            for item in (service(""), endpoints("", {})):
                 # Its own Service has that label.
-                await client.json("DELETE", path_of(one, self.slices), query={"labelSelector": "provider!=kubernetes"})
+                await client.json("DELETE", path_of(item, self.slices), query={"labelSelector": "provider!=kubernetes"})
 
 
 def objects_of_the_page() -> Iterator[Json]:
@@ -257,9 +257,9 @@ class DoubleCluster:
         self._may_read = may_read
 
     async def fill(self, *objects: Json) -> None:
-        for one in objects:
-            collection = path_of(one, self.slices).rpartition("/")[2]
-            self._put(collection, "default", one["metadata"]["name"], one)
+        for item in objects:
+            collection = path_of(item, self.slices).rpartition("/")[2]
+            self._put(collection, "default", item["metadata"]["name"], item)
 
     # -- HTTP --
 
@@ -321,7 +321,7 @@ class DoubleCluster:
         if int(version) < self._oldest:
             await _refuse(reply, _GONE, "The provided continue parameter is too old")
             return
-        found = [one for one in self._objects[collection].values() if _matches(one, query)]
+        found = [item for item in self._objects[collection].values() if _matches(item, query)]
         end = int(begin) + min(self.limit, int(query.get("limit", "500")))
         meta = {"resourceVersion": version, "continue": f"{version} {end}" if end < len(found) else ""}
         await _json(reply, 200, {"kind": "List", "metadata": meta, "items": found[int(begin) : end]}, fault)

@@ -254,7 +254,7 @@ class Lan:
         if self._has_second_network:
             self.ip("servers", *(f"address add {backend} dev lo" for backend in self.backends))
             for node in self.nodes:
-                self.ip(node, *(f"route add {one} via {self.second_address(len(self.nodes))}" for one in self.backends))
+                self.ip(node, *(f"route add {backend} via {self.second_address(len(self.nodes))}" for backend in self.backends))
             return
         if self.is_routed:
             self._prepare_real_servers()
@@ -297,7 +297,7 @@ class Lan:
     def lan_addresses(self, node: int) -> set[str]:
         """The IPv4 addresses that a node's LAN device has now."""
         devices = json.loads(run_command(["ip", "-n", self.namespace(node), "-json", "-4", "address", "show", DEVICE]))
-        return {one["local"] for device in devices for one in device["addr_info"]}
+        return {address["local"] for device in devices for address in device["addr_info"]}
 
     def _wait_for_ports(self) -> None:
         until(lambda: "state disabled" not in self.run("switch", "bridge link show"), "the switch forwards on all ports")
@@ -451,7 +451,7 @@ class Lan:
         """Wait until every node names the real holder, has all others as standbys, and reports nothing. Return the holder."""
 
         def agrees(node: int, holder: int) -> bool:
-            shown = next(one for one in self.status(node)["floating"] if one["address"] == self.floating)
+            shown = next(address for address in self.status(node)["floating"] if address["address"] == self.floating)
             standbys = [f"n{other}" for other in self.others(holder)]
             return (shown["holder"], sorted(shown["standbys"])) == (f"n{holder}", standbys) and not self.problems(node)
 

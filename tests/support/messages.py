@@ -120,13 +120,13 @@ records = st.builds(
     tags=st.lists(st.tuples(_words, _text), max_size=4).map(tuple),
     state=st.sampled_from(MemberState),
     neighbours=_sorted_ids,
-    accused=st.lists(st.builds(Version, node_ids, numbers, numbers), max_size=8, unique_by=lambda one: one.id).map(
+    accused=st.lists(st.builds(Version, node_ids, numbers, numbers), max_size=8, unique_by=lambda record: record.id).map(
         lambda versions: tuple(sorted(versions))
     ),
     keys=st.lists(st.binary(min_size=4, max_size=4), max_size=3).map(tuple),
     protocol=st.tuples(st.integers(1, 15), st.integers(0, 240)).map(lambda pair: (pair[0], pair[0] + pair[1])),
     release=st.sampled_from([None, "0.2.0", "1.0.0rc1+local"]),
-).map(lambda one: replace(one, neighbours=(), accused=()) if one.state is MemberState.LEFT else one)
+).map(lambda record: replace(record, neighbours=(), accused=()) if record.state is MemberState.LEFT else record)
 
 
 def node_id(number: int) -> NodeId:

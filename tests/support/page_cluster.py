@@ -42,7 +42,7 @@ def _vip_state(vip: dict[str, Any]) -> str:
 
 
 def _in_brief(findings: list[dict[str, Any]], noun: str) -> list[dict[str, Any]]:
-    return to_builtins(counts_if_many([one["state"] for one in findings], noun)) or findings
+    return to_builtins(counts_if_many([finding["state"] for finding in findings], noun)) or findings
 
 
 def _finding(state: str, text: str, **about: str) -> dict[str, Any]:
@@ -61,7 +61,9 @@ class PageCluster:
         self.hostile = hostile
         self.ids = [f"{self.random.getrandbits(128):032x}" for _ in range(nodes)]
         width = len(str(nodes))
-        self.names = {one: f"rack{i % 8 + 1}-{i:0{width}}" if nodes > 8 else f"node-{i + 1}" for i, one in enumerate(self.ids)}
+        self.names = {
+            node: f"rack{i % 8 + 1}-{i:0{width}}" if nodes > 8 else f"node-{i + 1}" for i, node in enumerate(self.ids)
+        }
         if hostile:
             self.names.update(dict(zip(self.ids[1:], HOSTILE, strict=False)))
         self.states = dict.fromkeys(self.ids, "alive")
@@ -93,7 +95,7 @@ class PageCluster:
                 "vip_added",
                 f"{self.vips[0]['name'] or 'a VIP'}: {self.vips[0]['vip']}, {len(self.vips[0]['backends'])} backends",
             ),
-            *(("member_up", f"{self.names[one]} is alive") for one in self.ids[1:6]),
+            *(("member_up", f"{self.names[node]} is alive") for node in self.ids[1:6]),
             ("sync", f"{sum(len(vip['backends']) for vip in self.vips)} destinations added in 1.3 ms"),
         ):
             self.say(kind, text)
@@ -206,10 +208,10 @@ class PageCluster:
 
     def summary(self) -> dict[str, Any]:
         """What the daemon would say first: see tests/views/test_summary.py."""
-        troubled = sorted((state, one) for one, state in self.states.items() if state in {"down", "suspect", "unheard"})
+        troubled = sorted((state, node) for node, state in self.states.items() if state in {"down", "suspect", "unheard"})
         nodes = [
-            _finding(state, f"{self.names[one]} {state}", since=_time(self.since[one]), node=self.names[one])
-            for state, one in troubled
+            _finding(state, f"{self.names[vip]} {state}", since=_time(self.since[vip]), node=self.names[vip])
+            for state, vip in troubled
         ]
         vips = []
         for vip in self.vips:
@@ -221,28 +223,29 @@ class PageCluster:
                 since = min(backend["since"] for backend in vip["backends"] if backend["state"] != "in")
                 vips.append(_finding(state, text, since=since, vip=vip["vip"]))
         more = [_finding("more", f"{len(vips) - 5} more VIPs")] if len(vips) > 5 else []
-        problems = [_finding("problem", one["text"]) for one in self.problems]
+        problems = [_finding("problem", problem["text"]) for problem in self.problems]
         found = [*nodes, *vips[:5], *more, *problems]
         brief = [*_in_brief(nodes, "node"), *_in_brief(vips, "VIP"), *problems]
-        drains = [(self.names[one], drain) for one, drain in self.drained.items() if drain]
+        drains = [(self.names[target], drain) for target, drain in self.drained.items() if drain]
         drained = [
             _finding("drained", f"{name} drained by {drain['by']}: {drain['reason']}", since=drain["at"], node=name)
             for name, drain in drains
         ]
-        verdict = "bad" if any(one["state"] == "out" for one in found) else "degraded" if found else "good"
-        text = "; ".join(one["text"] for one in found) or f"All is well: {len(self.vips)} VIPs, {len(self.ids)} nodes"
+        verdict = "bad" if any(item["state"] == "out" for item in found) else "degraded" if found else "good"
+        text = "; ".join(item["text"] for item in found) or f"All is well: {len(self.vips)} VIPs, {len(self.ids)} nodes"
         return {"verdict": verdict, "text": text, "findings": found, "drained": drained, "brief": brief}
 
     def members(self) -> dict[str, Any]:
         rows = []
-        for i, one in enumerate(self.ids):
+        for i, node in enumerate(self.ids):
             near = [self.ids[b if a == i else a] for a, b in self.links if i in (a, b)] if len(self.ids) <= 60 else []
             rows.append({
-                "id": one, "name": self.names[one], "label": self.names[one], "status": self.states[one],
-                "since": _time(self.since[one]), "endpoint": f"10.0.{i // 250}.{i % 250 + 1}:61420",
+                "id": node, "name": self.names[node], "label": self.names[node], "status": self.states[node],
+                "since": _time(self.since[node]), "endpoint": f"10.0.{i // 250}.{i % 250 + 1}:61420",
                 "addresses": [f"10.0.{i // 250}.{i % 250 + 1}"], "tags": {}, "keys": ["0a1b2c3d"], "epoch": 1,
-                "neighbours": near, "drained": one in self.drained, "drain": self.drained.get(one),
-                "backends": self._backends_of(one), "me": i == 0, "release": None if i in self.without_release else __version__,
+                "neighbours": near, "drained": node in self.drained, "drain": self.drained.get(node),
+                "backends": self._backends_of(node), "me": i == 0,
+                "release": None if i in self.without_release else __version__,
             })  # fmt: skip
         return {"version": 1, "members": rows}
 
@@ -252,16 +255,16 @@ class PageCluster:
     def topology(self) -> dict[str, Any]:
         nodes = [
             {
-                "id": one,
-                "name": self.names[one],
-                "label": self.names[one],
-                "status": self.states[one],
-                "backends": self._backends_of(one),
-                "drained": one in self.drained,
+                "id": node,
+                "name": self.names[node],
+                "label": self.names[node],
+                "status": self.states[node],
+                "backends": self._backends_of(node),
+                "drained": node in self.drained,
             }
-            for one in self.ids
+            for node in self.ids
         ]
-        up = [self.states[one] != "down" for one in self.ids]
+        up = [self.states[node] != "down" for node in self.ids]
         links = [[self.ids[a], self.ids[b]] for a, b in self.links if up[a] and up[b]]
         return {"version": 1, "me": self.ids[0], "nodes": nodes, "links": links}
 

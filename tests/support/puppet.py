@@ -164,7 +164,7 @@ class PuppetKernel:
             return self._dump(request, 1, [self._service(key) for key in self.fake.services])
         if request.command == GET_DAEMON:
             daemons = self.fake.sync_daemons()
-            rows = [netlink.nest(3, *netlink.daemon_attributes(one, parse_address(one.group)[1])) for one in daemons]
+            rows = [netlink.nest(3, *netlink.daemon_attributes(daemon, parse_address(daemon.group)[1])) for daemon in daemons]
             return self._dump(request, NEW_DAEMON, rows)
         key = netlink.service_record(netlink.attributes(request.body)[1], whole=False)[: records.SERVICE_KEY_SIZE]
         return self._dump(request, 5, self._destinations(key))
@@ -190,7 +190,7 @@ class PuppetKernel:
         if self.interrupts:
             self.interrupts -= 1
             flags |= F_DUMP_INTR
-        rows = [netlink.row(request.sequence, command, one, flags=flags, family=family) for one in nests]
+        rows = [netlink.row(request.sequence, command, nest, flags=flags, family=family) for nest in nests]
         datagrams = [b"".join(batch) for batch in netlink.batches(rows, self.rows_per_datagram)] or [b""]
         datagrams[-1] += netlink.done(request.sequence, flags=flags)
         return datagrams

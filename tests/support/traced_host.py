@@ -41,7 +41,9 @@ class TracedHost(BalancedHost):
         return list(json.loads(self.minuteman("doctor", "--ipv6", "-o", "json", *files, *words)[1])["findings"])
 
     def firewall_findings(self, *words: str) -> list[dict[str, Any]]:
-        return [one for one in self.doctor(*words) if one["id"] == "network.firewall" and one["severity"] != "ok"]
+        return [
+            finding for finding in self.doctor(*words) if finding["id"] == "network.firewall" and finding["severity"] != "ok"
+        ]
 
     def trace(self, vip: str, client: int = HOST, *words: str) -> dict[str, Any]:
         """Packets cross these namespaces within the call that sends them, so a short timeout is enough on a busy machine."""

@@ -152,7 +152,9 @@ class TwinHosts:
         run_lines(lines, namespace=self.cluster.namespaces.hub, command="tc")
 
     def _add_addresses(self, host: int, addresses: Sequence[str]) -> None:
-        run_lines([f"address add {one}/32 dev lo" for one in addresses], namespace=self.cluster.namespaces.namespace(host))
+        run_lines(
+            [f"address add {address}/32 dev lo" for address in addresses], namespace=self.cluster.namespaces.namespace(host)
+        )
 
     def _definition(self, service: Service) -> str:
         kind = service.kind

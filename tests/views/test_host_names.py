@@ -64,7 +64,7 @@ def test_a_weight_follows_the_name_unless_the_address_has_one():
     for backend, weights in (HERE, [5, 3]), (MOVED, [1, 3]):
         table.replace([claim(ME, backend)])
         adjustments = overrides.adjustments(lambda _node: (), table.keys_of)
-        assert [adjustments.weigh(WEB, one)[0] for one in (NAMELESS, MOVED)] == weights
+        assert [adjustments.weigh(WEB, backend)[0] for backend in (NAMELESS, MOVED)] == weights
 
 
 def test_a_new_address_is_drained_from_its_first_moment():
@@ -73,8 +73,10 @@ def test_a_new_address_is_drained_from_its_first_moment():
 
 def test_the_api_finds_and_shows_all_addresses_of_a_name():
     now = seen(claim(ME, HERE, MOVED), backend_drains={(None, APP): BY_ANN})
-    assert [one for _, one in places_of(now, find_backend("app.test:80", "", now))] == [HERE, MOVED]
-    assert [(one.name, one.drain.by) for vip in backends_view(now).vips for one in vip.backends] == [("app.test", "ann")] * 2
+    assert [place for _, place in places_of(now, find_backend("app.test:80", "", now))] == [HERE, MOVED]
+    assert [(backend.name, backend.drain.by) for vip in backends_view(now).vips for backend in vip.backends] == [
+        ("app.test", "ann")
+    ] * 2
 
 
 def test_older_nodes_are_named():

@@ -95,7 +95,7 @@ async def test_a_node_that_starts_while_a_vips_host_is_away_gets_its_last_check_
 
 
 def test_every_setting_is_shown_and_no_secret() -> None:
-    assert set(shown_settings(VIPSettings(), None)) == {one.name.removesuffix("_seconds") for one in fields(VIPSettings)}
+    assert set(shown_settings(VIPSettings(), None)) == {field.name.removesuffix("_seconds") for field in fields(VIPSettings)}
     for check in (
         HealthCheck("exec", command=["/bin/true", "hush"]),
         HealthCheck("http", path="/?hush", headers={"A": "hush"}),

@@ -57,7 +57,7 @@ def test_a_drain_is_listed_apart() -> None:
         )
     )
     assert (found.verdict, found.findings) == ("good", [])
-    assert [(one.text, one.node, one.vip) for one in found.drained] == [
+    assert [(finding.text, finding.node, finding.vip) for finding in found.drained] == [
         ("two drained by anna: new disk", "two", None),
         ("10.0.0.2:8080 of web.marathon drained by bob", None, str(WEB)),
     ]
@@ -85,7 +85,7 @@ def test_summary_truncates_long_lists() -> None:
     found = summary(seen(desired=table.refresh(lambda agent: Reach.DOWN if agent == HOSTS[0] else Reach.UP)))
     assert len(found.findings) == 6
     assert found.text.endswith("; 4 more VIPs")
-    assert [one.text for one in found.brief] == ["9 VIPs degraded"]
+    assert [finding.text for finding in found.brief] == ["9 VIPs degraded"]
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_the_brief_counts_many_nodes_and_keeps_the_other_findings(down: int, exp
         members[node] = Member(record(node, f"n{at}", f"10.0.1.{at + 1}"), status, CLOCK - 60)
     troubled = seen(desired=desired(down="10.0.0.3"), kernels=(KernelStatus(last_sync_at=WALL, error="not permitted"),))
     found = summary(replace(troubled, members=members))
-    assert [one.text for one in found.brief] == [*expected, "web.marathon: 2 of 3 backends in use", "not permitted"]
+    assert [finding.text for finding in found.brief] == [*expected, "web.marathon: 2 of 3 backends in use", "not permitted"]
     assert found.findings[0].node == "n1"
 
 
@@ -113,8 +113,8 @@ def test_the_brief_counts_many_nodes_and_keeps_the_other_findings(down: int, exp
         (desired(), "in"),
         (desired(drained={(None, ONE)}), "partial"),
         (desired(down="10.0.0.1"), "degraded"),
-        (desired(unhealthy={(None, one) for one in (ONE, TWO, THREE)}), "degraded"),  # it fails open
-        (desired(drained={(None, one) for one in (ONE, TWO, THREE)}), "out"),
+        (desired(unhealthy={(None, node) for node in (ONE, TWO, THREE)}), "degraded"),  # it fails open
+        (desired(drained={(None, node) for node in (ONE, TWO, THREE)}), "out"),
         (desired(weight=0), "empty"),
     ],
 )
@@ -123,11 +123,11 @@ def test_vip_states(state: DesiredState, expected: str) -> None:
 
 
 def test_all_backends_fail_and_are_kept() -> None:
-    found = summary(seen(desired=desired(unhealthy={(None, one) for one in (ONE, TWO, THREE)})))
+    found = summary(seen(desired=desired(unhealthy={(None, node) for node in (ONE, TWO, THREE)})))
     assert found.verdict == "degraded"
     assert "web.marathon: all backends fail their health checks, and are kept in use" in found.text
 
 
 def test_a_node_can_be_listed_as_both_drained_and_down() -> None:
     found = summary(replace(seen({"two": MemberStatus.DOWN}), node_drains={OTHER: DRAIN}))
-    assert [one.text for one in (*found.findings, *found.drained)] == ["two down", "two drained by anna: new disk"]
+    assert [finding.text for finding in (*found.findings, *found.drained)] == ["two down", "two drained by anna: new disk"]

@@ -113,7 +113,7 @@ def untroubled(**changes: Any) -> Observation:
 
 
 def test_everything_that_does_not_work_is_in_the_one_list() -> None:
-    assert [one.kind for one in problems(observation(runners=()))] == ["foreign", "refused", "backends", "member"]
+    assert [problem.kind for problem in problems(observation(runners=()))] == ["foreign", "refused", "backends", "member"]
 
 
 @pytest.mark.parametrize(
@@ -161,14 +161,14 @@ HELD = Shrinkage(((ServiceKey.tcp("11.0.0.1", 80), 7),), lost=7, present=10)
 def test_the_state_of_a_node(changes: dict[str, Any], state: str, kinds: set[str]) -> None:
     seen = untroubled(**changes)
     assert node_state(seen) == state
-    assert {one.kind for one in problems(seen)} == kinds
+    assert {problem.kind for problem in problems(seen)} == kinds
     assert status(seen)["state"] == state
 
 
 def test_many_failing_namespaces_do_not_hide_other_problems() -> None:
     kernels = tuple(KernelStatus(namespace=f"c{number}", error="no") for number in range(200))
     found = problems(observation(kernels=(KernelStatus(error="own"), *kernels)))
-    assert [one.text for one in found[:2]] == ["own", "namespace c0: no"]
+    assert [problem.text for problem in found[:2]] == ["own", "namespace c0: no"]
     assert found[10].text == "191 more network namespaces fail, or hold changes back"
     assert found[11].kind == "source_problem"
 
@@ -203,9 +203,9 @@ def test_status_reports_unreadable_entries_and_unpublished_vips() -> None:
     told = status(seen)
     assert told["faults"]["counts"] == {"claim": 7, "mark": 1, "health": 2}
     assert told["faults"]["shown"][0] == {"kind": "claim", "node": "two", "key": "vip/1", "reason": "no VIP"}
-    assert [one["node"] for one in told["faults"]["shown"]] == ["two", "", "two"]
+    assert [fault["node"] for fault in told["faults"]["shown"]] == ["two", "", "two"]
     assert (len(told["untold"]), told["untold"][0]) == (100, {"vip": "tcp://11.0.0.0:80", "reason": "no room"})
-    found = [one.text for one in problems(seen) if one.kind in {"unreadable", "untold"}]
+    found = [problem.text for problem in problems(seen) if problem.kind in {"unreadable", "untold"}]
     assert found == [
         "7 claims cannot be read, such as vip/1 of two: no VIP. Upgrade all nodes to the same release",
         "1 marks cannot be read, such as drain/x: no mark. Upgrade all nodes to the same release",
@@ -227,7 +227,7 @@ def test_status_reports_unreadable_entries_and_unpublished_vips() -> None:
 def test_the_state_of_a_source(changes: dict[str, Any], state: str) -> None:
     runner = replace(observation().runners[0], **changes)
     assert source_state(runner) == state
-    kinds = {one.kind for one in problems(observation(runners=(runner,)))}
+    kinds = {problem.kind for problem in problems(observation(runners=(runner,)))}
     assert (f"source_{state}" in kinds) == (state in {"stale", "failing"})
 
 
@@ -252,7 +252,7 @@ def test_what_fails_open_or_has_no_address_is_a_problem() -> None:
     table.replace([Claim(VIP(WEB, (Backend("10.0.0.3", 80, agent="10.0.0.3"),)))])
     table.put(names[0], [Claim(VIP(names[0], (Backend("10.0.0.3", 80),)))])
     seen = untroubled(runners=(), desired=table.refresh(lambda _: Reach.DOWN))
-    assert [one.kind for one in problems(seen)] == ["failed_open", "unaddressed"]
+    assert [problem.kind for problem in problems(seen)] == ["failed_open", "unaddressed"]
     found = backends(seen)
     assert found["vips"][0]["failed_open"] == ["its host is out of reach"]
     assert found["vips"][1]["name"] == "/@marathon"
@@ -393,7 +393,7 @@ def test_names_of_nodes() -> None:
     seen = observation()
     unknown = NodeId(bytes(15) + b"\x09")
     names = seen.names()
-    assert [names(one) for one in ("", ME, str(OTHER), unknown, "nonsense")] == [
+    assert [names(node) for node in ("", ME, str(OTHER), unknown, "nonsense")] == [
         "",
         "one",
         "two",
@@ -424,10 +424,10 @@ def test_nodes_of_one_name_are_told_apart() -> None:
     told = backends(seen)
     nodes = {backend["node"] for vip in told["vips"] for backend in vip["backends"]}
     assert nodes == {"one", "two (00000000)", "three (00000000)"}
-    assert {one for vip in told["vips"] for one in vip["claimed_by"]} == {"one", "two (00000000)"}
-    assert {one["node"] for one in told["refused"]} == {"two (00000000)"}
+    assert {claimant for vip in told["vips"] for claimant in vip["claimed_by"]} == {"one", "two (00000000)"}
+    assert {refusal["node"] for refusal in told["refused"]} == {"two (00000000)"}
     alike = Names([record(ME, "x", "10.0.0.1"), record(OTHER, "x", "10.0.0.2"), record(third, "x", "10.0.0.3")])
-    assert [alike(one) for one in (ME, OTHER, third)] == [f"x ({ME})", f"x ({OTHER})", "x (abababab)"]
+    assert [alike(node) for node in (ME, OTHER, third)] == [f"x ({ME})", f"x ({OTHER})", "x (abababab)"]
 
 
 def test_refused_backends_are_named() -> None:

@@ -64,7 +64,7 @@ def test_claims_become_services_in_the_order_of_their_keys() -> None:
     state = table(claim(VIPKey.udp("11.0.0.1", 53), B), claim(WEB, A), claim(FOO, C)).refresh(up)
     first, second, third = state.services
     address = IPV4_RANGE.address(IPV4_RANGE.home("foo.marathon"))
-    assert [str(one.key) for one in (first, second, third)] == ["tcp 11.0.0.1:80", f"tcp {address}:80", "udp 11.0.0.1:53"]
+    assert [str(vip.key) for vip in (first, second, third)] == ["tcp 11.0.0.1:80", f"tcp {address}:80", "udp 11.0.0.1:53"]
     assert state.services[first] == (Destination("10.0.0.1", 8080),)
 
 
@@ -78,8 +78,10 @@ def test_nodes_join_their_backends_and_their_disagreement_is_reported() -> None:
 
 def test_reasons_and_open_failures_of_all_vips_are_found_in_one_place() -> None:
     state = table(claim(WEB, A, B), claim(FOO, A)).refresh(reach({"10.0.0.1": Reach.DOWN}))
-    assert [(one.vip, one.backend, one.reason) for one in state.exclusions] == [(WEB, A.key, Reason.DOWN)]
-    assert [one.vip for one in state.failed_open] == [FOO]
+    assert [(exclusion.vip, exclusion.backend, exclusion.reason) for exclusion in state.exclusions] == [
+        (WEB, A.key, Reason.DOWN)
+    ]
+    assert [failure.vip for failure in state.failed_open] == [FOO]
 
 
 def test_a_host_is_asked_about_once_however_many_backends_it_has() -> None:
@@ -167,7 +169,7 @@ def test_of_two_names_with_one_dns_name_one_is_served_and_the_other_reported() -
     assert list(state.names) == ["foo.marathon"]
     assert [str(row) for rows in state.services.values() for row in rows] == ["10.0.0.2:8080"]
     assert list(state.unaddressed) == [FOO_NAME]
-    assert [one.reason for one in state.exclusions] == [Reason.NO_ADDRESS]
+    assert [exclusion.reason for exclusion in state.exclusions] == [Reason.NO_ADDRESS]
     desired.put(VIPKey.tcp(upper, 80), [])
     state = desired.refresh(up)
     assert [str(row) for rows in state.services.values() for row in rows] == ["10.0.0.1:8080"]
@@ -228,7 +230,7 @@ def test_an_identical_claim_from_another_node_resolves_nothing() -> None:
     desired.put(WEB, [claim(WEB, A), claim(WEB, A, node="n2", scheduler="rr")])
     conflicting = desired.refresh(up)
     assert conflicting.services == state.services
-    assert [one.what for one in conflicting.conflicts] == ["settings"]
+    assert [conflict.what for conflict in conflicting.conflicts] == ["settings"]
     desired.put(WEB, [claim(WEB, A)])
     assert desired.refresh(up) == state
 
@@ -339,22 +341,22 @@ def test_an_incremental_table_equals_a_fresh_one(steps: list[tuple[str, Any, Any
     claims: dict[VIPKey, list[Claim]] = {}
     known: dict[str, Reach] = {}
     adjustments = Adjustments()
-    for action, one, other in steps:
+    for action, first, other in steps:
         match action:
             case "put":
-                claims[one] = [claim(one, *rows, node=node, scheduler=how) for node, (rows, how) in other.items()]
-                desired.put(one, claims[one])
+                claims[first] = [claim(first, *rows, node=node, scheduler=how) for node, (rows, how) in other.items()]
+                desired.put(first, claims[first])
             case "reach":
-                known[one] = other
+                known[first] = other
             case "adjust":
-                adjustments = one
+                adjustments = first
                 desired.adjust(adjustments)
             case "refresh":
                 desired.refresh(reach(known))
     state = desired.refresh(reach(known))
     fresh = DesiredTable(own_addresses=["10.0.0.1"], book=AddressBook([TINY, TINY6]))
     fresh.adjust(adjustments)
-    fresh.replace(reversed([one for stated in claims.values() for one in stated]))
+    fresh.replace(reversed([claim for stated in claims.values() for claim in stated]))
     expected = fresh.refresh(reach(known))
     assert state == expected
     assert list(state.services) == list(expected.services)

@@ -141,7 +141,7 @@ def test_some_addresses_are_denied_to_all_whatever_the_rules_say(address: str, k
     backend = Backend(address, 8080)
     judgement = OPEN.judge([claim(FOO, backend, vouched=(address,))])
     assert judgement.accepted[0].vip.backends == ()
-    assert [(one.reason, one.detail, one.backend) for one in judgement.refusals] == [
+    assert [(refusal.reason, refusal.detail, refusal.backend) for refusal in judgement.refusals] == [
         (RefusalReason.DENIED_BACKEND, kind, backend.key)
     ]
 
@@ -296,7 +296,7 @@ Claims = st.lists(
         vouched=st.sampled_from([(), ("10.1.0.1",)]),
     ),
     max_size=8,
-    unique_by=lambda one: (one.vip.key, one.claimant, one.node),
+    unique_by=lambda claim: (claim.vip.key, claim.claimant, claim.node),
 )
 
 
@@ -309,11 +309,11 @@ def test_the_verdict_is_the_same_in_any_order_and_accounts_for_every_claim(claim
     assert policy.judge(shuffled, HOSTS) == judgement
     whole = [refusal for refusal in judgement.refusals if refusal.backend is None]
     assert len(judgement.accepted) + len(whole) == len(claims)
-    owners = {place_of(one.vip.key): one.claimant for one in judgement.accepted}
-    assert all(owners[place_of(one.vip.key)] == one.claimant for one in judgement.accepted)
+    owners = {place_of(claim.vip.key): claim.claimant for claim in judgement.accepted}
+    assert all(owners[place_of(claim.vip.key)] == claim.claimant for claim in judgement.accepted)
     by_place: dict[str, list[Claim]] = {}
-    for one in claims:
-        by_place.setdefault(place_of(one.vip.key), []).append(one)
+    for other in claims:
+        by_place.setdefault(place_of(other.vip.key), []).append(other)
     piecewise = [policy.judge(by_place[place], HOSTS) for place in sorted(by_place)]
-    assert judgement.accepted == tuple(one for part in piecewise for one in part.accepted)
-    assert judgement.refusals == tuple(one for part in piecewise for one in part.refusals)
+    assert judgement.accepted == tuple(claim for part in piecewise for claim in part.accepted)
+    assert judgement.refusals == tuple(refusal for part in piecewise for refusal in part.refusals)

@@ -53,7 +53,7 @@ def weights(resolution: Resolution) -> dict[str, int]:
 
 
 def reasons(resolution: Resolution) -> dict[str, Reason]:
-    return {str(one.backend): one.reason for one in resolution.exclusions}
+    return {str(exclusion.backend): exclusion.reason for exclusion in resolution.exclusions}
 
 
 # -- the plain case ----------------------------------------------------------------------------------------------------
@@ -125,7 +125,7 @@ def test_a_backend_that_the_kernel_does_not_take_is_left_out(address: str) -> No
 
 def test_reasons_are_in_the_order_of_backends_whatever_they_are() -> None:
     result = resolved(A, B, Backend("224.0.0.1", 80), reach={"10.0.0.1": Reach.DOWN})
-    assert [(one.backend.address, one.reason) for one in result.exclusions] == [
+    assert [(exclusion.backend.address, exclusion.reason) for exclusion in result.exclusions] == [
         ("10.0.0.1", Reason.DOWN),
         ("224.0.0.1", Reason.INVALID),
     ]
@@ -153,7 +153,7 @@ def test_a_vip_without_reachable_hosts_fails_open() -> None:
     result = resolved(A, B, reach={"10.0.0.1": Reach.DOWN, "10.0.0.2": Reach.DOWN})
     assert weights(result) == {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1}
     assert result.exclusions == ()
-    assert [str(one) for one in result.failed_open] == [
+    assert [str(failure) for failure in result.failed_open] == [
         "tcp://11.0.0.1:80 fails open: all of its backends would be out, because its host is out of reach"
     ]
 
@@ -162,13 +162,13 @@ def test_of_hosts_that_are_all_in_doubt_those_are_kept_that_are_likeliest_to_be_
     result = resolved(A, B, reach={"10.0.0.1": Reach.SUSPECT, "10.0.0.2": Reach.DOWN})
     assert weights(result) == {"10.0.0.1:8080": 1}
     assert reasons(result) == {"10.0.0.2:8080": Reason.DOWN}
-    assert [one.reason for one in result.failed_open] == [Reason.SUSPECT]
+    assert [failure.reason for failure in result.failed_open] == [Reason.SUSPECT]
 
 
 def test_each_family_of_a_name_fails_open_by_itself() -> None:
     result = resolved(A, Backend("fd00::2", 80, agent="10.0.0.2"), key=FOO, reach={"10.0.0.2": Reach.DOWN})
     assert weights(result) == {"10.0.0.1:8080": 1, "[fd00::2]:80": 1}
-    assert [one.service.family for one in result.failed_open] == [IPV6]
+    assert [failure.service.family for failure in result.failed_open] == [IPV6]
 
 
 def test_a_backend_on_no_member_counts_as_reachable() -> None:
@@ -229,13 +229,13 @@ def test_where_none_reachable_is_healthy_all_of_them_are_kept() -> None:
     unhealthy = Adjustments(unhealthy=frozenset({(None, A.key), (None, B.key)}))
     result = resolved(A, B, C, reach={"10.0.0.3": Reach.DOWN}, adjustments=unhealthy)
     assert weights(result) == {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1}
-    assert [one.reason for one in result.failed_open] == [Reason.UNHEALTHY]
+    assert [failure.reason for failure in result.failed_open] == [Reason.UNHEALTHY]
 
 
 def test_failing_open_does_not_undo_a_drain() -> None:
     result = resolved(A, B, reach={"10.0.0.2": Reach.DOWN}, adjustments=Adjustments(drained=frozenset({(None, A.key)})))
     assert weights(result) == {"10.0.0.1:8080": 0, "10.0.0.2:8080": 1}
-    assert [one.reason for one in result.failed_open] == [Reason.DOWN]
+    assert [failure.reason for failure in result.failed_open] == [Reason.DOWN]
 
 
 def test_where_all_are_drained_nothing_fails_open_and_who_is_down_goes() -> None:
@@ -276,7 +276,7 @@ def test_a_new_container_wins_the_place_of_an_ended_one() -> None:
     ended = Backend("10.0.0.1", 30999, 0, agent="10.0.0.1", local=MAPPED.local, is_halted=True)
     result = resolved(ended, MAPPED, own="10.0.0.1")
     assert weights(result) == {"172.17.0.2:80": 1}
-    assert [(one.backend, one.reason) for one in result.exclusions] == [(ended.key, Reason.HALTED)]
+    assert [(exclusion.backend, exclusion.reason) for exclusion in result.exclusions] == [(ended.key, Reason.HALTED)]
 
 
 def test_two_backends_at_one_place_are_one() -> None:
@@ -322,7 +322,7 @@ def test_every_backend_is_served_or_accounted_for_and_no_service_loses_all(
 ) -> None:
     result = resolved(*backends, key=key, adjustments=adjustments, reach=reach)
     rows = {str(row): row.weight for _, rows in result.services for row in rows}
-    out = {str(one.backend): one for one in result.exclusions}
+    out = {str(exclusion.backend): exclusion for exclusion in result.exclusions}
     for backend in backends:
         name = str(backend.key)
         if name in out:
@@ -356,7 +356,10 @@ def test_without_a_good_backend_the_least_bad_are_used() -> None:
     resolution = resolved(A, B, C, adjustments=Adjustments(ejected=ejected, unhealthy=frozenset({(None, C.key)})))
     assert list(weights(resolution).values()) == [0, 0, 1]
     resolution = resolved(A, B, adjustments=Adjustments(ejected=ejected))
-    assert (list(weights(resolution).values()), [one.reason for one in resolution.failed_open]) == ([1, 1], [Reason.EJECTED])
+    assert (list(weights(resolution).values()), [failure.reason for failure in resolution.failed_open]) == (
+        [1, 1],
+        [Reason.EJECTED],
+    )
 
 
 @pytest.mark.parametrize("protocol", [Protocol.UDP, Protocol.SCTP])

@@ -34,15 +34,15 @@ def test_a_change_copies_one_page_of_many() -> None:
     before = SortedMap[int, str](int).with_changes(dict.fromkeys(range(10_000), "a"))
     after = before.with_changes({5000: "b"})
     assert len(before.pages) > 30
-    assert sum(one is not other for one, other in zip(before.pages, after.pages, strict=True)) == 1
+    assert sum(page is not other for page, other in zip(before.pages, after.pages, strict=True)) == 1
     assert differing(before, after) == ({5000: "a"}, {5000: "b"})
 
 
 def test_missing_keys_raise_and_plain_mappings_are_compared_whole() -> None:
     empty = SortedMap[int, str](int)
-    for one in (empty, empty.with_changes({1: "a"})):
+    for mapping in (empty, empty.with_changes({1: "a"})):
         with pytest.raises(KeyError):
-            one[2]
-        assert 2 not in one
+            mapping[2]
+        assert 2 not in mapping
     value = "a" * 10
     assert differing({1: value, 2: "b"}, empty.with_changes({1: value, 3: "c"})) == ({2: "b"}, {3: "c"})

@@ -19,7 +19,7 @@ class Seen:
         self.table, self.times, self.now, self.reach = DesiredTable(), StateTimes(), 0.0, dict[str, Reach]()
 
     def claim(self, key: VIPKey, *backends: BackendKey) -> None:
-        rows = tuple(Backend(one.address, one.port, agent=one.address) for one in backends)
+        rows = tuple(Backend(backend.address, backend.port, agent=backend.address) for backend in backends)
         self.table.put(key, [Claim(VIP(key, rows), "file", "n1")] if backends else [])
 
     def look(self) -> None:
@@ -29,7 +29,7 @@ class Seen:
 
     def since(self, key: VIPKey, *backends: BackendKey) -> list[float]:
         times = self.times.known()[key]
-        return [times.of(one) for one in backends]
+        return [times.of(backend) for backend in backends]
 
 
 def test_each_backend_has_the_time_of_its_own_change() -> None:

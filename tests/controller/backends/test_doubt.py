@@ -254,7 +254,7 @@ def test_a_failing_backend_of_a_primarys_vip_is_a_replica_while_it_accepts_conne
     host = Host(web(3, **STRICT), forward=forward)
 
     def replicas() -> list[int]:
-        return [int(one.backend.address[7:]) for one in host.state.exclusions if one.has_other_role]
+        return [int(exclusion.backend.address[7:]) for exclusion in host.state.exclusions if exclusion.has_other_role]
 
     host.knows(of_vips={(WEB, key(1)): GOOD, (WEB, key(2)): BAD, (WEB, key(3)): BAD})
     assert replicas() == [2, 3]
@@ -275,4 +275,4 @@ def test_a_backend_that_passes_the_check_of_a_second_vip_has_another_role_if_one
     readers = VIPKey.tcp("11.0.0.2", 80)
     host = Host(web(2, **settings), web(2, readers))
     host.knows(of_vips={(WEB, key(1)): GOOD, (readers, key(1)): BAD, (readers, key(2)): GOOD})
-    assert [one.has_other_role for one in host.state.exclusions] == [has_other_role]
+    assert [exclusion.has_other_role for exclusion in host.state.exclusions] == [has_other_role]

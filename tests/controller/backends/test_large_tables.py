@@ -43,9 +43,9 @@ def failing(size, evidence):
     entries = encode([Claim(VIP(KEY, listed), "file")])
     results = {}
     if evidence == "own checks":
-        results = {one.key: SILENT for one in listed}
+        results = {vip.key: SILENT for vip in listed}
     else:
-        entries |= {f"{evidence}{one.key}": b"refused" for one in listed[::2]}
+        entries |= {f"{evidence}{vip.key}": b"refused" for vip in listed[::2]}
     node = Node(entries)
     node.begin()
     return node, results
@@ -92,8 +92,8 @@ def test_the_backends_that_are_out_are_not_searched_again_without_a_decision():
 
 def read_copies(vips):
     table = ClaimTable()
-    for number, one in enumerate(vips, 1):
-        for key, value in encode([Claim(one, "consul")]).items():
+    for number, copy in enumerate(vips, 1):
+        for key, value in encode([Claim(copy, "consul")]).items():
             table.update(NodeId(bytes([number]) * 16), key, value)
     return table.all()
 

@@ -186,9 +186,9 @@ def test_the_port_of_a_default_check_is_not_looked_for_on_the_host_of_a_containe
     steering = Steering(host.states, guards=Guards)
     at_once(steering.follow([], SourceHealthConfig(check=HealthCheck("tcp", port=9000))))
     places = {key: str(target.check.place) for key, target in steering.checks().items()}
-    assert [places[one.key] for one in here] == ["172.17.0.2:9000"] * 2
-    assert [places[one.key] for one in servers] == [f"{HERE}:9000", "[fd00::1]:9000"]
-    assert all(isinstance(steering.check_of(vip.key, one).check, Forbidden) for one in there)
+    assert [places[backend.key] for backend in here] == ["172.17.0.2:9000"] * 2
+    assert [places[backend.key] for backend in servers] == [f"{HERE}:9000", "[fd00::1]:9000"]
+    assert all(isinstance(steering.check_of(vip.key, backend).check, Forbidden) for backend in there)
     assert steering.check_of(WEB, servers[0]) == steering.check_of(vip.key, servers[0])
 
 
@@ -209,7 +209,7 @@ def test_a_decision_has_no_effect_until_it_is_adopted_and_leaves_the_previous_on
     host.checked({1: PASSES, 2: PASSES})
     steering, previous = host.steering, host.steering.decision
     shown = repr(previous), steering.outline()
-    results = {one: FAILS if number_of(target.check) == 1 else PASSES for one, target in steering.checks().items()}
+    results = {key: FAILS if number_of(target.check) == 1 else PASSES for key, target in steering.checks().items()}
 
     decision = at_once(steering.deciding(previous, results, ClusterNews(), LocalNews(), host.now))
     assert decision.adjustments.unhealthy == {(WEB, key(1))}
@@ -217,5 +217,5 @@ def test_a_decision_has_no_effect_until_it_is_adopted_and_leaves_the_previous_on
     assert not list(host.table.refresh(lambda _host: Reach.UP).exclusions)
 
     steering.adopt(decision, host.now)
-    assert [one.backend for one in host.table.refresh(lambda _host: Reach.UP).exclusions] == [key(1)]
+    assert [exclusion.backend for exclusion in host.table.refresh(lambda _host: Reach.UP).exclusions] == [key(1)]
     assert repr(previous) == shown[0]

@@ -44,7 +44,10 @@ vips = st.builds(
 def claims(draw: st.DrawFn) -> Claim:
     vip = draw(vips)
     addresses = {
-        address for one in vip.backends for address in (one.address, one.agent, one.local and one.local.address) if address
+        address
+        for backend in vip.backends
+        for address in (backend.address, backend.agent, backend.local and backend.local.address)
+        if address
     }
     vouched = frozenset(addresses) if draw(st.booleans()) else frozenset()
     return Claim(vip, draw(st.sampled_from(["file", "mesos"])), str(ONE), draw(st.integers(0, 9)), vouched)
@@ -110,16 +113,16 @@ def test_a_halted_backend_can_resume() -> None:
     entries = encode([Claim(VIP(WEB, (Backend("10.0.0.1", 8080, weight=0, is_halted=True),)), "file")])
     (halted,) = (key for key in entries if key.startswith(HALTED))
     table = told(ClaimTable(), ONE, entries)
-    assert [one.is_halted for claim in table.all() for one in claim.vip.backends] == [True]
+    assert [backend.is_halted for claim in table.all() for backend in claim.vip.backends] == [True]
     table.update(ONE, halted, None)
-    assert [one.is_halted for claim in table.all() for one in claim.vip.backends] == [False]
+    assert [backend.is_halted for claim in table.all() for backend in claim.vip.backends] == [False]
 
 
 def test_older_nodes_do_not_take_an_unhealthy_container_for_a_backup() -> None:
     plain = Backend("10.0.0.1", 8080, weight=0)
     claim = Claim(VIP(WEB, (replace(plain, weight=3, is_halted=True, backup=True),)), "docker")
     entries = encode([claim])
-    assert [one.vip for one in told(ClaimTable(), ONE, entries).all()] == [claim.vip]
+    assert [claim.vip for claim in told(ClaimTable(), ONE, entries).all()] == [claim.vip]
     known_to_older = {key: value for key, value in entries.items() if not key.startswith("last-resort/")}
     assert known_to_older == encode([Claim(VIP(WEB, (plain,)), "docker")])
 
@@ -129,7 +132,7 @@ def test_a_last_resort_entry_that_is_left_over_changes_nothing(fields) -> None:
     unhealthy = Backend("10.0.0.1", 8080, is_halted=True, backup=True)
     vip = VIP(WEB, (Backend("10.0.0.1", 8080, **fields),))
     entries = encode([Claim(VIP(WEB, (unhealthy,)), "docker")]) | encode([Claim(vip, "docker")])
-    assert [one.vip for one in told(ClaimTable(), ONE, entries).all()] == [vip]
+    assert [claim.vip for claim in told(ClaimTable(), ONE, entries).all()] == [vip]
 
 
 def test_a_halt_may_arrive_before_its_claim() -> None:
@@ -138,7 +141,7 @@ def test_a_halt_may_arrive_before_its_claim() -> None:
     table = told(ClaimTable(), ONE, {key: value for key, value in entries.items() if key.startswith(HALTED)})
     assert list(table.all()) == []
     told(table, ONE, {key: value for key, value in entries.items() if not key.startswith(HALTED)})
-    assert [one.vip for one in table.all()] == [claim.vip]
+    assert [claim.vip for claim in table.all()] == [claim.vip]
 
 
 def test_claims_of_different_owners_are_independent() -> None:
@@ -341,7 +344,7 @@ def test_the_claims_on_a_named_vip_are_without_those_on_its_other_ports():
     keys = [VIPKey.parse(f"tcp:///web@marathon:{port}") for port in (80, 443)]
     table = ClaimTable()
     for owner in (NodeId(b"\1" * 16), NodeId(b"\2" * 16)):
-        for key, value in encode(Claim(VIP(one), "file") for one in keys).items():
+        for key, value in encode(Claim(VIP(key), "file") for key in keys).items():
             table.update(owner, key, value)
     assert len(table.places()) == 1
     for key in keys:

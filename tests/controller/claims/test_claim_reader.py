@@ -26,7 +26,7 @@ EVERYTHING = Changes(everything=True)
 
 def claim(number: int, *backends: str, source: str = "file") -> Claim:
     key = VIPKey.tcp(f"11.0.{number // 250}.{number % 250 + 1}", 80)
-    return Claim(VIP(key, tuple(Backend(one, 80) for one in backends)), source)
+    return Claim(VIP(key, tuple(Backend(backend, 80) for backend in backends)), source)
 
 
 @asynccontextmanager
@@ -47,7 +47,7 @@ async def until_known(store: Store, entries: int) -> None:
 
 
 def places(table: ClaimTable) -> dict[str, set[str]]:
-    return {f"{one.node[:4]} {one.vip.key}": {backend.address for backend in one.vip.backends} for one in table.all()}
+    return {f"{claim.node[:4]} {claim.vip.key}": {backend.address for backend in claim.vip.backends} for claim in table.all()}
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ CHECK = HealthCheck("http", path="/up?token=a")
 
 
 def vip(address: str, *backends: str, check: HealthCheck | None = None) -> VIP:
-    return VIP.tcp(address, 80, [Backend(one, 80) for one in backends or (ONE,)], VIPSettings(check=check))
+    return VIP.tcp(address, 80, [Backend(backend, 80) for backend in backends or (ONE,)], VIPSettings(check=check))
 
 
 WEB, API, TYPO, OTHER_TYPO = map(vip, ("198.18.0.1", "198.18.0.2", "192.18.0.1", "192.18.0.2"))
@@ -76,11 +76,11 @@ class Host:
         return served(*(resolution.vip for resolution in resolutions.values()))
 
     def checks(self) -> dict[VIPKey, HealthCheck | None]:
-        return {one.key: one.settings.check for one in self.own.accepted["files"]}
+        return {vip.key: vip.settings.check for vip in self.own.accepted["files"]}
 
 
 def served(*vips: VIP) -> dict[str, list[str]]:
-    return {str(one.key): [backend.address for backend in one.backends] for one in vips}
+    return {str(vip.key): [backend.address for backend in vip.backends] for vip in vips}
 
 
 @pytest.fixture(params=[False, True], ids=["running", "restarting"])

@@ -230,8 +230,8 @@ def test_only_the_latest_absences_without_claims_are_remembered() -> None:
     node = bereft(on(HERE), more=BY_HAND)
     gone = [NodeId(b"\7" * 14 + (999 - number).to_bytes(2)) for number in range(EMPTY_KEPT + 5)]
     node.look()
-    for one in gone:
-        node.replica.lapses.add(Lapse(one, (1, 1), {}), 0.0)
+    for owner in gone:
+        node.replica.lapses.add(Lapse(owner, (1, 1), {}), 0.0)
     assert node.weights() == {HERE: 1}
     assert node.controller.orphans.absences.known.keys() == {OTHER, *gone[5:]}
 
@@ -314,16 +314,16 @@ def test_a_published_orphan_outlives_a_restart_and_ends_everywhere() -> None:
 
 
 def test_only_the_first_nodes_publish_and_one_stops_when_enough_others_have_begun() -> None:
-    crowd = members(*((one, ALIVE) for one in LOWER))
+    crowd = members(*((node, ALIVE) for node in LOWER))
     node = bereft(on(HERE))
     node.look()
     publish(node)
     entries = node.controller.orphans.entries
     node.members |= crowd
-    for one in LOWER:
+    for other in LOWER:
         node.look()
         assert node.controller.orphans.entries == entries != {ABSENT: b""}
-        write(node, one.id, entries)
+        write(node, other.id, entries)
     assert (node.weights(), node.controller.orphans.entries) == ({HERE: 1}, {ABSENT: b""})
     publish(node)
     assert (node.weights(after=60), node.controller.orphans.entries) == ({HERE: 1}, {ABSENT: b""})
@@ -331,7 +331,7 @@ def test_only_the_first_nodes_publish_and_one_stops_when_enough_others_have_begu
 
 def test_a_node_publishes_out_of_turn_if_the_first_ones_do_not() -> None:
     node = bereft(on(HERE), more=BY_HAND)
-    node.members |= members(*((one, ALIVE) for one in LOWER))
+    node.members |= members(*((node, ALIVE) for node in LOWER))
     node.weights(after=0.5)
     assert node.controller.orphans.entries == {ABSENT: b""}
     node.weights(after=1)

@@ -118,10 +118,10 @@ def test_the_claim_cache_does_not_change_the_result() -> None:
                 )
             )
 
-        before = {id(one) for known in memory.known.values() for one in known.values()}
+        before = {id(entry) for known in memory.known.values() for entry in known.values()}
         assert say(memory) == say(None)
-        now = [one for known in memory.known.values() for one in known.values()]
-        worked_out, said_in_all = worked_out + sum(id(one) not in before for one in now), said_in_all + len(now)
+        now = [entry for known in memory.known.values() for entry in known.values()]
+        worked_out, said_in_all = worked_out + sum(id(entry) not in before for entry in now), said_in_all + len(now)
     assert worked_out < said_in_all / 1.5
 
 

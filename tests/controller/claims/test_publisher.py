@@ -25,7 +25,7 @@ from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName
 
 def claim(number: int, backends: int = 1, name: str = "", source: str = "file") -> Claim:
     key = VIPKey.tcp(VIPName(name, "marathon") if name else f"11.0.{number // 250}.{number % 250 + 1}", 80)
-    return Claim(VIP(key, tuple(Backend(f"10.0.0.{one}", 80) for one in range(1, backends + 1))), source)
+    return Claim(VIP(key, tuple(Backend(f"10.0.0.{number}", 80) for number in range(1, backends + 1))), source)
 
 
 class Log:

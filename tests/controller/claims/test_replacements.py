@@ -176,7 +176,7 @@ def test_a_tombstone_holds_on_other_nodes_for_one_version_and_few_of_them_repeat
     editor, node = survivor(mine=OLD, theirs=OLD), survivor(mine={}, theirs=OLD)
     define(editor)
     crowd = [replace(record(0, f"10.0.1.{number}"), id=NodeId(number.to_bytes(16))) for number in range(1, 10)]
-    node.members |= members(*((one, ALIVE) for one in crowd))
+    node.members |= members(*((node, ALIVE) for node in crowd))
     write(node, crowd[0].id, tombstones(editor) | {f"{REPLACED}nobody": b"\xff"})
     assert (node.weights(), tombstones(node)) == ({}, {})
     write(node, OTHER, OLD | BY_HAND)

@@ -39,7 +39,7 @@ LOCAL = {"container_address", "published_ports", "check"}
 
 
 def shared(kind):
-    return [one.name for one in fields(kind) if one.init and one.name not in LOCAL]
+    return [field.name for field in fields(kind) if field.init and field.name not in LOCAL]
 
 
 def assert_arrives(backend, settings):

@@ -210,7 +210,7 @@ def random_entries(rng, host: int) -> dict[str, bytes]:
         hosts = rng.choice([[host], [host], [0, 1], [host, 0], [rng.randrange(6)]])
         settings = VIPSettings(scheduler=rng.choice(["wlc", "wlc", "rr"]))
         claims.append(
-            Claim(VIP(key, [on(address_of(one)) for one in set(hosts)], settings), rng.choice(["file", "file", "docker"]))
+            Claim(VIP(key, [on(address_of(host)) for host in set(hosts)], settings), rng.choice(["file", "file", "docker"]))
         )
     return BY_HAND | encode(claims)
 
@@ -272,7 +272,7 @@ def test_a_withdrawn_tombstone_does_not_end_a_definition_later():
     cluster.look()
     cluster.write(0, own_backends(0))
     cluster.set_dead([1])
-    assert [len(one.vip.backends) for one in cluster.look().resolutions.values()] == [2, 2, 2]
+    assert [len(resolution.vip.backends) for resolution in cluster.look().resolutions.values()] == [2, 2, 2]
 
 
 def test_a_backend_that_is_added_to_a_dead_host_is_probed_and_counts_as_dead():
@@ -351,5 +351,5 @@ def test_a_lease_that_ends_between_two_pieces_of_a_look_removes_no_backend():
             break
         cluster.end_leases()
         at_once(cluster.node.controller.update(Changes(own=frozenset(cluster.changed))))
-        assert [len(one.vip.backends) for one in at_once(work).resolutions.values()] == [2, 2, 2], pause
+        assert [len(resolution.vip.backends) for resolution in at_once(work).resolutions.values()] == [2, 2, 2], pause
     assert pause > 3

@@ -63,8 +63,8 @@ def test_two_nodes_never_hand_an_address_back_and_forth() -> None:
         Fitness(forwards, broken, proven, is_drained)
         for forwards, (broken, proven), is_drained in product((True, False), results, (True, False))
     ]
-    for one, other in product(nodes, nodes):
-        assert not (why_hand_over(one, other) and why_hand_over(other, one)), (one, other)
+    for first, other in product(nodes, nodes):
+        assert not (why_hand_over(first, other) and why_hand_over(other, first)), (first, other)
 
 
 def test_the_order_of_standbys_puts_the_clients_first() -> None:

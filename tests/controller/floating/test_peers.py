@@ -71,7 +71,7 @@ def test_a_holder_does_not_become_a_stranger_when_its_entry_expires() -> None:
 def test_the_oldest_mac_addresses_are_forgotten() -> None:
     peers = Peers()
     for number in range(600):
-        macs = tuple((8 * number + one).to_bytes(6) for one in range(8))
+        macs = tuple((8 * number + index).to_bytes(6) for index in range(8))
         peers.follow({OTHER.id: encode(Role(1, macs))}, members((OTHER, ALIVE)))
     assert peers.owner_of(bytes(6)) is None
     assert peers.owner_of(macs[0]) is not None

@@ -29,7 +29,7 @@ async def meet_refusal(node, number: int) -> None:
 
 async def listed(node) -> dict[int, tuple[str, bool]]:
     """The state of each backend in the API, and whether it says that its removal is held back."""
-    rows = [row for one in backends_view(await node.status.observe()).vips for row in one.backends]
+    rows = [row for vip in backends_view(await node.status.observe()).vips for row in vip.backends]
     return {int(row.address.rpartition(".")[2]): (row.state, "held back" in row.detail) for row in rows}
 
 

@@ -48,7 +48,7 @@ class Host:
 
 def test_the_addresses_that_tell_clients_apart_are_followed() -> None:
     def resolutions(*settings: dict) -> Mapping:
-        vips = [probing_host.web(at=VIPKey.tcp(f"11.0.0.{last}", 80), **one) for last, one in enumerate(settings, 1)]
+        vips = [probing_host.web(at=VIPKey.tcp(f"11.0.0.{last}", 80), **setting) for last, setting in enumerate(settings, 1)]
         return probing_host.Host(*vips).state.resolutions
 
     hashed = HashedAddresses()

@@ -160,7 +160,7 @@ def test_doctor_lists_served_and_rejected_namespaces(directory: Path, blue: Insi
         f"{directory}/old: /no/such: No such file or directory",
     )
     directory.chmod(0o777)
-    assert [(one.id, one.severity) for one in check_namespaces(directory)] == [
+    assert [(finding.id, finding.severity) for finding in check_namespaces(directory)] == [
         ("namespaces.served", Severity.INFO),
         ("namespaces.directory", Severity.ERROR),
     ]
@@ -206,7 +206,7 @@ class Bench:
         self.told.append((kind, text))
 
     def texts(self, kind: str = "namespace") -> list[str]:
-        return [text for one, text in self.told if one == kind]
+        return [text for event, text in self.told if event == kind]
 
     def make(self, spec: NamespaceSpec) -> ManagedNamespace:
         if spec.name in self.unmade:

@@ -422,7 +422,7 @@ async def test_a_name_stays_while_its_service_does() -> None:
     table = DesiredTable()
 
     def wanted(*vips: VIP) -> DesiredState:
-        table.replace([Claim(one, "file") for one in vips])
+        table.replace([Claim(vip, "file") for vip in vips])
         return table.refresh(lambda _agent: Reach.UP)
 
     async with bench(scope=Scope.everything(), max_loss_percent=50.0) as one:
@@ -577,7 +577,7 @@ def test_a_damaged_ledger_is_set_aside(tmp_path: Path, content: bytes) -> None:
     ledger = Ledger(path, boot="one")
     assert "is damaged" in ledger.problem
     assert ledger.keys == frozenset()
-    assert [one.name for one in tmp_path.iterdir()] == ["ledger.json.damaged"]
+    assert [path.name for path in tmp_path.iterdir()] == ["ledger.json.damaged"]
     assert (tmp_path / "ledger.json.damaged").read_bytes() == content
     ledger.add([WEB])
     again = Ledger(path, boot="one")

@@ -21,7 +21,7 @@ class Table(IPVSTable):
             return replace(one, connections=replace(one.connections, active=self.each, inactive=self.each))
 
         return {
-            key: replace(service, destinations={row: counted(one) for row, one in service.destinations.items()})
+            key: replace(service, destinations={row: counted(counters) for row, counters in service.destinations.items()})
             for key, service in super().statistics(key).items()
         }
 

@@ -72,9 +72,9 @@ def test_refused_datagrams_are_a_clue_to_isolation(count: str, clue: str) -> Non
 def test_isolation_is_a_membership_problem_and_not_a_store_problem() -> None:
     store = StoreSummary("gossip", ready=True, problem="no neighbour is reachable")
     for why, kinds in (("", {"store"}), ("web2 is not heard", {"isolated"})):
-        assert {one.kind for one in problems(observation(isolation=why, store=store))} & {"store", "isolated"} == kinds
+        assert {problem.kind for problem in problems(observation(isolation=why, store=store))} & {"store", "isolated"} == kinds
     disk = StoreSummary("gossip", ready=True, problem="the disk is full")
-    assert {"store", "isolated"} <= {one.kind for one in problems(observation(isolation="no", store=disk))}
+    assert {"store", "isolated"} <= {problem.kind for problem in problems(observation(isolation="no", store=disk))}
 
 
 def alone(membership: Membership, contacts: list[Endpoint]) -> str:
@@ -97,7 +97,7 @@ async def test_nodes_with_different_keys_report_the_mismatch() -> None:
             assert f"tried: {contacts[0]}" in alone(two, contacts)
             assert "encrypted with a key" in alone(one, [two.me.endpoint])
             seen = StoreSummary("gossip", ready=False, problem=store.problem)
-            assert "store" not in {one.kind for one in problems(observation(isolation="no", store=seen))}
+            assert "store" not in {problem.kind for problem in problems(observation(isolation="no", store=seen))}
 
 
 @pytest.mark.trio
@@ -105,13 +105,13 @@ async def test_isolation_is_reported_once_per_occurrence(autojump_clock: MockClo
     autojump_clock.jump(1000)  # the members have been unheard for a long time
     events, members = EventLog(), [member(2, MemberStatus.UNHEARD)]
     membership = SimpleNamespace(me=ME, contacts=(), metrics=dict)
-    departures = SimpleNamespace(roster=lambda: Roster(listed={one.record.id: one for one in members}))
+    departures = SimpleNamespace(roster=lambda: Roster(listed={member.record.id: member for member in members}))
     node: Any = SimpleNamespace(membership=membership, departures=departures, started_at=0.0)
     status = StatusReader(runner=node, cluster="", engine="", zone="")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch_isolation, status.isolation, events)
         await trio.sleep(2.5)
-        assert [(one.kind, "web2" in one.text) for one in events.since(0)] == [("isolated", True)]
+        assert [(event.kind, "web2" in event.text) for event in events.since(0)] == [("isolated", True)]
         members[0] = member(2, MemberStatus.ALIVE)
         await trio.sleep(1.2)
         members[0] = member(2, MemberStatus.UNHEARD)

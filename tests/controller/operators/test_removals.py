@@ -37,7 +37,7 @@ async def restart(cluster, node):
 async def test_backends_stay_on_the_hosts_of_which_a_source_knows_nothing() -> None:
     def on_hosts(*numbers: int, principal: str = ""):
         plain = replace(vip(WEB, *numbers), principal=principal)
-        return plain.with_backends(replace(one, agent=one.address) for one in plain.backends)
+        return plain.with_backends(replace(backend, agent=backend.address) for backend in plain.backends)
 
     async def weights_after(*vips):
         node.source.push(SourceState(vips, known_hosts=frozenset({"10.0.0.11", "10.0.0.12"})))

@@ -90,7 +90,7 @@ def full_outage(*sizes: int, has_check: bool = False) -> tuple[Kernel, list[VIP]
         for at, size in enumerate(sizes, 1)
     ]
     kernel = Kernel(web(), *vips)
-    keys = [one.key for vip in vips for one in vip.backends]
+    keys = [backend.key for vip in vips for backend in vip.backends]
     kernel.answers |= dict.fromkeys(keys, REFUSED)
     if has_check:  # it is so slow that it never sees the return
         kernel.knows(checks=dict.fromkeys(keys, Health(False, True, kernel.now, "refused", failure=REFUSED, has_passed=True)))
@@ -113,7 +113,7 @@ def test_dead_vips_do_not_crowd_out_retries_and_use_a_returned_server_within_a_s
     returned, stopped, *_ = first.backends
     del kernel.answers[returned.key]
     kernel.run(0.6)
-    assert [one for one in first.backends if kernel.table.takes_connections(first.key, one.key)] == [returned]
+    assert [backend for backend in first.backends if kernel.table.takes_connections(first.key, backend.key)] == [returned]
     kernel.chances.review_dead_services()
     assert kernel.chances.reported() == {VIP_PLACE, (first.key.host, 80)}
     before = len(kernel.times(stopped.key))
@@ -133,7 +133,7 @@ def test_a_server_that_returns_with_its_dead_host_is_used_within_a_second(second
     assert kernel.refuses((vip.backends[1].address, 80))[0] == "passes"
     del kernel.answers[returned.key], kernel.answers[returned.address]
     kernel.run(0.8)
-    assert [one for one in vip.backends if kernel.table.takes_connections(vip.key, one.key)] == [returned]
+    assert [backend for backend in vip.backends if kernel.table.takes_connections(vip.key, backend.key)] == [returned]
 
 
 def test_a_vip_that_fails_closed_finds_a_returned_server_without_a_reported_refusal() -> None:

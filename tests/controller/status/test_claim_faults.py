@@ -22,7 +22,7 @@ def test_faults_of_each_kind_are_counted_and_sampled() -> None:
     found = gather(claims, overrides, words, {"tcp://11.0.0.1:80": "no room"})
     assert found.counts == {"claim": 1, "mark": 1, "health": FAULTS_KEPT + 1}
     assert (found.claims_total, found.unpublished) == (2, {"tcp://11.0.0.1:80": "no room"})
-    kinds = [one.kind for one in found.shown]
+    kinds = [fault.kind for fault in found.shown]
     assert (kinds[:2], kinds.count("health")) == (["claim", "mark"], FAULTS_KEPT)
     assert found.shown[1:3] == (
         EntryFault("mark", "", "drain/node/x", "no register"),

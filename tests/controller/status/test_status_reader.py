@@ -98,7 +98,7 @@ async def test_observe_reads_real_components() -> None:
         assert (reconciler.asked, len(full.statistics), len(full.outcomes)) == (1, 1, 1)
     assert set(seen.members) == {two.me.id}
     assert seen.neighbours == (two.me.id,)
-    assert [one.namespace for one in seen.kernels] == ["", "ns"]
+    assert [kernel.namespace for kernel in seen.kernels] == ["", "ns"]
     assert list(seen.health) == [ONE]
     assert seen.faults.counts == {"claim": 3, "mark": 0, "health": 0}
     assert seen.node_drains == {OTHER: mark}

@@ -42,9 +42,9 @@ def found(group: str, *floating: str, managed: tuple[str, ...] = (), **host: Any
 def test_an_address_of_the_lan_is_fine_on_a_standby_and_on_the_holder() -> None:
     assert found("network.floating") == []
     expected = [(OK, f"{ADDRESS} can float on up0")]
-    assert [(one.severity, one.what) for one in found("network.floating", ADDRESS)] == expected
+    assert [(finding.severity, finding.what) for finding in found("network.floating", ADDRESS)] == expected
     leases.lease(ADDRESS, leases.index_of("up0"))
-    assert [(one.severity, one.what) for one in found("network.floating", ADDRESS)] == expected
+    assert [(finding.severity, finding.what) for finding in found("network.floating", ADDRESS)] == expected
 
 
 @pytest.mark.parametrize(
@@ -77,11 +77,11 @@ def test_arp_settings_matter_if_the_daemon_may_not_set_them() -> None:
     assert "net.ipv4.conf.up0.arp_ignore=3" in wrong.fix
     write_sysctl("net.ipv4.conf.up0.arp_ignore", "3")
     write_sysctl("net.ipv4.conf.up0.arp_announce", "2")
-    assert [one.severity for one in found("network.floating", ADDRESS, sysctls=False)] == [OK]
+    assert [finding.severity for finding in found("network.floating", ADDRESS, sysctls=False)] == [OK]
 
 
 def test_only_floating_addresses_may_be_in_the_hosts_network() -> None:
-    assert [one.severity for one in found("network.arp", ADDRESS, managed=("11.0.0.0/8", f"{ADDRESS}/32"))] == [OK]
+    assert [finding.severity for finding in found("network.arp", ADDRESS, managed=("11.0.0.0/8", f"{ADDRESS}/32"))] == [OK]
     for network in ("10.1.0.11/32", "10.1.0.10/31", "10.1.0.0/24"):
         (finding,) = found("network.arp", ADDRESS, managed=(network,))
         assert finding.severity is WARNING
@@ -91,8 +91,8 @@ def test_only_floating_addresses_may_be_in_the_hosts_network() -> None:
 def test_floating_addresses_need_raw_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     now = replace(Privileges.now(), effective=1 << Capability.NET_ADMIN)
     monkeypatch.setattr(Privileges, "now", lambda: now)
-    assert not any(one.id == "rights.net_raw" for one in found("rights"))
-    (raw,) = (one for one in found("rights", ADDRESS, masquerade="iptables") if one.id == "rights.net_raw")
+    assert not any(finding.id == "rights.net_raw" for finding in found("rights"))
+    (raw,) = (finding for finding in found("rights", ADDRESS, masquerade="iptables") if finding.id == "rights.net_raw")
     assert raw.severity is ERROR
     assert "floating.conf" in raw.why
 
@@ -101,8 +101,8 @@ def test_a_firewall_that_stops_the_lan_is_a_warning_even_beside_containers(monke
     rules = "*filter\n:INPUT ACCEPT [0:0]\n[0:0] -A INPUT -i up0 -m conntrack --ctstate NEW -j DROP\nCOMMIT\n"
     monkeypatch.setattr(kernel, "firewall", lambda version: (iptables_save.parse_tables(rules, "iptables", version), []))
     ip("link add docker0 type bridge", "link set docker0 up", "addr add 172.17.0.1/16 dev docker0")
-    assert not any(one.severity is WARNING for one in found("network.firewall"))
-    (warning,) = (one for one in found("network.firewall", ADDRESS) if one.severity is WARNING)
+    assert not any(finding.severity is WARNING for finding in found("network.firewall"))
+    (warning,) = (finding for finding in found("network.firewall", ADDRESS) if finding.severity is WARNING)
     assert f"connections from other machines on up0 to VIPs in {ADDRESS}/32" in warning.what
 
 
@@ -111,7 +111,7 @@ def test_undo_removes_a_leftover_lease_and_no_other_address() -> None:
     ip("addr add 10.1.0.11/32 dev up0")
     host = HostSettings(floating=(ADDRESS, "10.1.0.11"), masquerade="none", guard=False, portmap_bypass=False, sysctls=False)
     assert "floating" in diagnosis.undo(HostCheckOptions(host=host))
-    assert {one.address for one in leases.read_addresses(host.device) if one.address.startswith("10.")} == {
+    assert {assigned.address for assigned in leases.read_addresses(host.device) if assigned.address.startswith("10.")} == {
         "10.1.0.1",
         "10.1.0.11",
     }

@@ -113,7 +113,7 @@ def test_no_request_can_flush_the_whole_table() -> None:
 
 
 def test_a_listing_asks_for_unanswered_entries_only_if_told_to() -> None:
-    asked = [next(netlink.messages(nfnetlink.list_flows(IPV4, 6, unanswered=one)))[1] for one in (False, True)]
+    asked = [next(netlink.messages(nfnetlink.list_flows(IPV4, 6, unanswered=flag)))[1] for flag in (False, True)]
     assert [set(nfnetlink.attributes_of_message(payload)) for payload in asked] == [{1, 25}, {1, 3, 25, 26}]
     assert netlink.errno_of(struct.pack("=i", -2)) == 2
 
@@ -154,7 +154,7 @@ def test_the_nft_table_is_updated_without_deleting_it() -> None:
 @pytest.mark.parametrize("version", [4, 6])
 def test_icmp_errors_are_logged_only_for_udp_services_of_that_version(version: int) -> None:
     def errors(*versions: int) -> tuple[int, int]:
-        services = SERVICES | {rules.DATAGRAMS[one] for one in versions}
+        services = SERVICES | {rules.DATAGRAMS[version] for version in versions}
         text = rules.iptables_install(0, version, services, {})
         assert text.count("--ctorigdst ") == 1
         assert rules.iptables_is_whole(0, version, services, parse_saved(text))

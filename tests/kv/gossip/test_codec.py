@@ -115,7 +115,7 @@ FIXED = [
 ]
 
 
-@pytest.mark.parametrize(("message", "written"), FIXED, ids=lambda one: type(one).__name__)
+@pytest.mark.parametrize(("message", "written"), FIXED, ids=lambda message: type(message).__name__)
 def test_what_is_on_the_wire_does_not_change_by_accident(message: Message, written: str) -> None:
     assert encode(message).hex() == written.replace(" ", "")
 

@@ -247,10 +247,10 @@ def test_a_part_cut_and_put_together_again_is_the_same(rows: list[tuple[str, byt
     changes = tuple(Change(number + 3, key, value) for number, (key, value) in enumerate(rows))
     part = LogPart(OWNER, EPOCH, 1, 2, 30, 30, changes)
     parts = list(cut(part, size))
-    assert sum((one.changes for one in parts), ()) == changes
-    assert [one.low for one in parts] == [2, *(one.high for one in parts[:-1])]
+    assert sum((part.changes for part in parts), ()) == changes
+    assert [part.low for part in parts] == [2, *(part.high for part in parts[:-1])]
     assert parts[-1].high == 30
-    assert {one.final for one in parts} == {30}
+    assert {part.final for part in parts} == {30}
 
 
 # -- against a model ---------------------------------------------------------------------------------------------------

@@ -64,7 +64,7 @@ def test_the_index_matches_the_logs(changes: list[tuple[str, bytes | None, bool]
             held.receive(part)
         if which:
             held.entries("")  # sorts, now and then
-    expected = sorted(Entry(key, one.owner, value) for one in sources for key, (_, value) in one.entries.items())
+    expected = sorted(Entry(key, source.owner, value) for source in sources for key, (_, value) in source.entries.items())
     assert held.entries("") == expected
     assert held.count == len(expected)
 

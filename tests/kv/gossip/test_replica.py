@@ -64,7 +64,9 @@ class Cluster:
     def link(self) -> None:
         for number, replica in self.replicas.items():
             others = (
-                () if number in self.cut_off else [node(one) for one in self.replicas if one not in (number, *self.cut_off)]
+                ()
+                if number in self.cut_off
+                else [node(replica) for replica in self.replicas if replica not in (number, *self.cut_off)]
             )
             replica.neighbours(others, self.now)
 
@@ -105,7 +107,7 @@ class Cluster:
 
     @property
     def agreed(self) -> bool:
-        return len({(one.owners.hashes.root, one.shared.hashes.root) for one in self.replicas.values()}) == 1
+        return len({(replica.owners.hashes.root, replica.shared.hashes.root) for replica in self.replicas.values()}) == 1
 
     def counter(self, name: str) -> int:
         return sum(replica.counters[name] for replica in self.replicas.values())

@@ -31,9 +31,9 @@ def table(number: int = 1, **settings: Any) -> SharedTable:
 
 
 def tell(to: SharedTable, *news: SharedState | None, now: float = NOW) -> None:
-    for one in news:
-        if one is not None:
-            assert to.receive(one.key, one.state, now)
+    for row in news:
+        if row is not None:
+            assert to.receive(row.key, row.state, now)
 
 
 def everything(source: SharedTable) -> list[SharedState]:
@@ -69,11 +69,11 @@ def test_tables_converge_after_an_exchange(steps: list[tuple[int, bool, bytes, b
         if heard:
             tell(tables[(which + 1) % 3], news)
     for _ in range(2):
-        for one in tables:
+        for sender in tables:
             for other in tables:
-                tell(other, *everything(one))
-    assert len({one.hashes.root for one in tables}) == 1
-    assert len({one.read(SET) for one in tables}) == 1
+                tell(other, *everything(sender))
+    assert len({table.hashes.root for table in tables}) == 1
+    assert len({table.read(SET) for table in tables}) == 1
 
 
 def test_expired_tombstones_are_dropped_and_not_accepted_again() -> None:

@@ -222,7 +222,7 @@ def test_tcp_takes_a_large_cluster_in_a_few_payloads() -> None:
     datagrams, streams = roundtrip([Records(records)], peer())
     assert datagrams == []
     assert len(streams) == 2
-    assert [one for payload in streams for part in payload.messages for one in part.records] == list(records)  # type: ignore[union-attr]
+    assert [record for payload in streams for part in payload.messages for record in part.records] == list(records)  # type: ignore[union-attr]
     held = tuple(Version(node_id(number), 1, 1) for number in range(20_000))
     _, (payload,) = roundtrip([TableDigest(256, tuple(range(256)), held)], peer())
     assert len(payload.messages[0].versions) == 20_000  # type: ignore[union-attr]

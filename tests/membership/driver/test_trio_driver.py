@@ -469,7 +469,7 @@ async def test_the_state_directory_keeps_id_epoch_and_members(tmp_path: Path) ->
             await until_async(lambda: len(guest.reachable) == 4)  # by the members it knew: it was given no contact
             assert cluster.nodes[0].members()[first.id].record.epoch == guest.me.epoch
     with StateDirectory(tmp_path) as state:
-        assert {one.record.endpoint.port for one in state.saved_members()} == {1, 2, 3}
+        assert {member.record.endpoint.port for member in state.saved_members()} == {1, 2, 3}
 
 
 @pytest.mark.heavy

@@ -280,7 +280,7 @@ def test_the_hash_is_the_sum_over_the_records_in_reach_whatever_happened(edits: 
             included.discard(number)
         else:
             table.void(node)
-        assert {encoded.id for encoded in table.included_records()} == {node_id(one) for one in included}
+        assert {encoded.id for encoded in table.included_records()} == {node_id(node) for node in included}
         assert table.hash == recomputed(table)
 
 

@@ -746,7 +746,7 @@ def test_tables_are_compared_with_one_neighbour_at_a_time() -> None:
     ours, after = setting.census.table.hash, CONFIG.repair_after_seconds
 
     def compared(now: float) -> list[int]:
-        return [one for one in (1, 2) if setting.census.compare(make_peer(one), ours + 1, now)]
+        return [number for number in (1, 2) if setting.census.compare(make_peer(number), ours + 1, now)]
 
     assert [compared(SETTLED + times * after) for times in (0, 0.9, 1.1, 1.2)] == [[1], [], [2], []]
 

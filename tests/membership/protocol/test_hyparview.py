@@ -72,7 +72,7 @@ class Setting:
             config=config,
             rng=seeded(seed),
             candidates=lambda most: self.members[:most],
-            doubtful=lambda node: node in {node_id(one) for one in self.doubtful},
+            doubtful=lambda node: node in {node_id(node) for node in self.doubtful},
         )
         for peer in passive:
             self.views.passive.add(make_peer(peer))

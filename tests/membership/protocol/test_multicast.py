@@ -97,8 +97,8 @@ def test_our_packets_are_numbered_without_gaps_under_our_present_life() -> None:
 def test_the_same_number_of_another_origin_or_of_another_life_is_another_packet() -> None:
     setting = Setting()
     other_life = PacketId(node_id(ORIGIN), EPOCH + 1, 1)
-    for one in (packet(), packet(origin=8), packet(id=other_life)):
-        assert len(told(setting.got(one))) == 1
+    for message in (packet(), packet(origin=8), packet(id=other_life)):
+        assert len(told(setting.got(message))) == 1
 
 
 def test_a_packet_that_is_kept_no_longer_is_still_not_delivered_again() -> None:
@@ -358,7 +358,7 @@ def test_packets_are_kept_for_their_time() -> None:
     assert setting.overlay.expired == 1
     request = MulticastRequest((packet(1).id, packet(2).id))
     answered = said(setting.overlay.on_request(request, make_peer(3)), Multicast)
-    assert [one.id.number for one in answered] == [2]
+    assert [message.id.number for message in answered] == [2]
 
 
 def test_of_more_bytes_than_are_kept_the_oldest_go_and_are_counted() -> None:
@@ -386,10 +386,10 @@ def test_what_is_kept_never_outgrows_its_bytes_and_its_time(sizes: Sequence[tupl
         now += pause
         setting.got(packet(number, bytes(size)), now=now)
         came[number] = now
-        request = MulticastRequest(tuple(packet(one).id for one in came))
+        request = MulticastRequest(tuple(packet(message).id for message in came))
         kept = said(setting.overlay.on_request(request, make_peer(3)), Multicast)
-        assert sum(len(one.payload) for one in kept) <= 800
-        assert all(now - came[one.id.number] < CONFIG.multicast_keep_seconds for one in kept)
+        assert sum(len(message.payload) for message in kept) <= 800
+        assert all(now - came[message.id.number] < CONFIG.multicast_keep_seconds for message in kept)
         assert len(kept) + setting.overlay.expired == number
 
 

@@ -697,7 +697,7 @@ def five() -> Cluster:
 def test_nodes_find_each_other_and_agree(five: Cluster) -> None:
     everybody = frozenset(node_id(number) for number in range(5))
     assert {node.reachable for node in five.nodes.values()} == {everybody}
-    assert all((other, one) in five.links for one, other in five.links)
+    assert all((other, first) in five.links for first, other in five.links)
     for number, node in five.nodes.items():
         assert len(five.notified(number, MemberUp)) == 4
         assert all(node.route_to(other) is not None for other in everybody)

@@ -29,9 +29,9 @@ class Graph:
         self.known: set[NodeId] = {node_id(0)}
         """In reach, as one would know who only heard what came and what went."""
         neighbours: dict[int, set[int]] = {}
-        for one, other in edges:
-            neighbours.setdefault(one, set()).add(other)
-            neighbours.setdefault(other, set()).add(one)
+        for first, other in edges:
+            neighbours.setdefault(first, set()).add(other)
+            neighbours.setdefault(other, set()).add(first)
         for number in sorted(neighbours):
             self.claim(number, neighbours[number])
 
@@ -184,7 +184,7 @@ def test_edge_by_edge_reach_is_what_a_search_from_scratch_finds(edits: Sequence[
             graph.claim(number, neighbours - {number})
             for other in sorted(neighbours - {number}):
                 known = graph.table.record(node_id(other)) or make_record(other)
-                graph.claim(other, {one for one in range(7) if node_id(one) in known.neighbours} | {number})
+                graph.claim(other, {number for number in range(7) if node_id(number) in known.neighbours} | {number})
         elif edit == "newer life":
             graph.claim(number, neighbours - {number}, epoch=(graph.table.record(node) or make_record(number)).epoch + 1)
         elif edit == "refresh":
@@ -225,7 +225,7 @@ def test_a_path_leads_from_us_to_there_over_links() -> None:
     path = Routes(graph.table).path(node_id(5))
     assert path is not None
     assert (path[0], path[-1], len(path)) == (node_id(0), node_id(5), 5)
-    assert all(graph.table.are_linked(one, other) for one, other in pairwise(path))
+    assert all(graph.table.are_linked(first, other) for first, other in pairwise(path))
 
 
 def test_the_path_to_ourselves_is_ourselves_and_to_one_out_of_reach_there_is_none() -> None:

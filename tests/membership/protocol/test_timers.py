@@ -124,11 +124,11 @@ def test_the_timer_heap_behaves_as_a_sorted_list(edits: Sequence[tuple[str, int,
             due = sorted(when for when in model.values() if when <= time)
             fired = list(heap.pop(lambda _, time=time: time))
             assert [when for _, when in fired] == due
-            assert all(model.pop(one) == when for one, when in fired)
+            assert all(model.pop(timer) == when for timer, when in fired)
         else:
-            chosen = [RequestDue(one) for one in range(number + 1)]
+            chosen = [RequestDue(timer) for timer in range(number + 1)]
             heap.postpone(chosen.__contains__, time)
-            model = {one: when + time if one in chosen else when for one, when in model.items()}
+            model = {timer: when + time if timer in chosen else when for timer, when in model.items()}
         assert heap.first(as_set) == min(model.values(), default=inf)
         assert len(heap) == len(model)
     assert dict(heap.pop(lambda _: inf)) == model

@@ -36,7 +36,7 @@ def passive(capacity: int, *numbers: int) -> PassiveView:
 
 def test_an_active_view_holds_links_in_the_order_they_were_made() -> None:
     view = active(3, 5, 1)
-    assert [one.peer for one in view] == view.peers() == [make_peer(5), make_peer(1)]
+    assert [link.peer for link in view] == view.peers() == [make_peer(5), make_peer(1)]
     assert len(view) == 2
     assert node_id(1) in view
     assert node_id(2) not in view
@@ -154,5 +154,5 @@ def test_neither_view_outgrows_its_size_or_holds_a_node_twice(capacity: int, edi
             newest[number] = max(epoch, newest.get(number, 0)) if peer.id in contacts else epoch
             contacts.add(peer)
             assert make_peer(number, newest[number]) in list(contacts)
-        assert len(links) == len({one.peer.id for one in links}) <= capacity
-        assert len(contacts) == len({one.id for one in contacts}) <= capacity
+        assert len(links) == len({link.peer.id for link in links}) <= capacity
+        assert len(contacts) == len({contact.id for contact in contacts}) <= capacity

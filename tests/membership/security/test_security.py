@@ -203,9 +203,9 @@ def test_row_2_a_recorded_stream_has_no_frames_accepted() -> None:
 def test_row_3_another_cluster_with_the_same_key_is_not_heard() -> None:
     assert refused(ring(cluster="one"), ring(cluster="two").seal(PAYLOAD)) == "forged"
     assert refused(PlainRing(cluster="one"), PlainRing(cluster="two").seal(PAYLOAD)) == "cluster"
-    for one, two in ((ring(cluster="one"), ring(cluster="two")), (PlainRing(cluster="one"), PlainRing(cluster="two"))):
+    for first, two in ((ring(cluster="one"), ring(cluster="two")), (PlainRing(cluster="one"), PlainRing(cluster="two"))):
         with pytest.raises(RemoteProtocolError):
-            StreamSession(one, server=True).feed(StreamSession(two, server=False).client_hello())
+            StreamSession(first, server=True).feed(StreamSession(two, server=False).client_hello())
 
 
 @both

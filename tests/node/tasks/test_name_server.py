@@ -134,8 +134,8 @@ async def test_a_resolver_that_forwards_the_zone_and_validates_has_the_names(tmp
     """unbound, with the line that docs/names.md gives for it."""
     with ExitStack() as stack:
         ours, resolver = (stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) for _ in range(2))
-        for one in (ours, resolver):
-            one.bind((ADDRESS, 0))
+        for sock in (ours, resolver):
+            sock.bind((ADDRESS, 0))
         port, at = ours.getsockname()[1], resolver.getsockname()[1]
     (exempted,) = re.findall(r'`(domain-insecure: "[^"]+")` in unbound', (ROOT / "docs/names.md").read_text())
     config = tmp_path / "unbound.conf"

@@ -42,7 +42,7 @@ async def test_samples_come_every_ten_seconds() -> None:
     history, reader, table, began = TrafficHistory(), Reader(), Table(), trio.current_time()
     async with running(lambda: watch_traffic(reader, history, table, clock=trio.current_time)):
         await trio.sleep(34)
-    assert [(round((one.at - began) / 10), *one.connections) for one in history.samples] == [(0, 1), (2, 5), (3, 7)]
+    assert [(round((sample.at - began) / 10), *sample.connections) for sample in history.samples] == [(0, 1), (2, 5), (3, 7)]
     assert table.told == 6 * [({WEB}, table.served)]
 
 

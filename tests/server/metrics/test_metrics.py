@@ -55,10 +55,10 @@ OPERATIONS = ROOT / "docs/operations.md"
 def read(text: bytes) -> dict[str, Metric]:
     """By name; a name that is there twice is an error."""
     found: dict[str, Metric] = {}
-    for one in families(text.decode()):
-        name = f"{one.name}_total" if one.type == "counter" else one.name
+    for metric in families(text.decode()):
+        name = f"{metric.name}_total" if metric.type == "counter" else metric.name
         assert name not in found, name
-        found[name] = one
+        found[name] = metric
     return found
 
 
@@ -70,7 +70,7 @@ def told(labels: tuple[str, ...] = METRICS_LABELS, **changes: Any) -> dict[str, 
     return read(b"".join([*table.exposition(observation(**changes), {}, labels), *process_exposition()]))
 
 
-ROWS = {one.name: one for one in (*METRICS, ANSWERS, *SERVICES, *BACKENDS, *OUTCOMES, LATENCY, *PROCESS)}
+ROWS = {family.name: family for family in (*METRICS, ANSWERS, *SERVICES, *BACKENDS, *OUTCOMES, LATENCY, *PROCESS)}
 
 
 def all_names() -> dict[str, str]:
@@ -143,7 +143,7 @@ def test_the_outcomes_of_a_removed_vip_or_backend_go_when_the_kernel_has_dropped
     removed = {"desired": type(seen.desired)(), "judgement": type(seen.judgement)()}
     assert "minuteman_connections_opened_total" in told(**removed), "it is still draining"
     labels = [sample.labels for metric in told(**removed, statistics={}).values() for sample in metric.samples]
-    assert [one for one in labels if key.address in str(one) or backend.address in str(one)] == []
+    assert [label for label in labels if key.address in str(label) or backend.address in str(label)] == []
 
 
 def test_fewer_labels_make_sums() -> None:
@@ -158,10 +158,10 @@ def test_fewer_labels_make_sums() -> None:
 
 def test_marks_and_unknown_protocols_are_labelled_as_in_node_exporter() -> None:
     mark, nothing = Service.fwmark(26), Counters()
-    services = {one.key: ServiceStatistics(one, nothing, Rates()) for one in (mark, Service.fwmark(7, family=10))}
+    services = {service.key: ServiceStatistics(service, nothing, Rates()) for service in (mark, Service.fwmark(7, family=10))}
     found = told(statistics=services)
     samples = found["minuteman_ipvs_service_connections_total"].samples
-    assert [(one.labels["proto"], one.labels["local_mark"], one.labels["service"]) for one in samples] == [
+    assert [(sample.labels["proto"], sample.labels["local_mark"], sample.labels["service"]) for sample in samples] == [
         ("FWM", "0000001A", "fwmark://26"),
         ("FWM", "00000007", "fwmark://7/ipv6"),
     ]
@@ -454,7 +454,7 @@ def test_an_outage_and_a_node_that_hears_nobody_raise_their_alerts(tmp_path: Pat
     ]
     test = {
         "interval": "1m",
-        "input_series": [{"series": one, "values": values} for one, values in series.items()],
+        "input_series": [{"series": key, "values": values} for key, values in series.items()],
         "promql_expr_test": checks,
     }
     file = tmp_path / "test.yml"

@@ -145,7 +145,9 @@ def test_a_node_goes_down_and_returns(page: Browser, serve: Serve) -> None:
     assert f"{name} down" in page.run("return document.querySelector('.canvas').getAttribute('aria-label')")
     page.until("the event", lambda: page.text(".events li .mark") == f"{name} is down")
     after = page.run(places)
-    assert max(abs(after[one] - before[one]) for one in before if one != cluster.ids[2]) < 60  # the others are where they were
+    assert (
+        max(abs(after[item] - before[item]) for item in before if item != cluster.ids[2]) < 60
+    )  # the others are where they were
     cluster.turn(2, "alive")
     server.tell()
     page.until("alive", lambda: states_of_nodes(page)[name] == "#shape-round")
@@ -173,7 +175,7 @@ def test_marks_are_told_apart_without_colour(page: Browser, serve: Serve) -> Non
     cluster.drain(4, "anna", "new disk")
     serve(cluster)
     live(page)
-    shapes = [states_of_nodes(page)[cluster.names[one]] for one in cluster.ids]
+    shapes = [states_of_nodes(page)[cluster.names[node]] for node in cluster.ids]
     assert shapes == ["#shape-round", "#shape-triangle", "#shape-cross", "#shape-ring", "#shape-round", "#shape-question"]
     assert "1 unheard" in page.text("#graph-legend")
     assert page.run("return document.querySelectorAll('.node .badge[href]').length") == 1  # of who is drained

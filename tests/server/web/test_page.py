@@ -83,20 +83,20 @@ def day_and_time(text: str) -> str:
 def test_the_first_line_summarises_problems() -> None:
     cluster = PageCluster(5)
     read = Reader(rendered(cluster))
-    (summary,) = (one for one in read.having("div") if one.get("data-part") == "summary")
+    (summary,) = (element for element in read.having("div") if element.get("data-part") == "summary")
     assert summary["class"] == "summary is-good"
     assert "All is well: 3 VIPs, 5 nodes" in read.text
     cluster.turn(2, "down")
     cluster.drain(3, "anna", "new disk")
     read = Reader(rendered(cluster))
-    (summary,) = (one for one in read.having("div") if one.get("data-part") == "summary")
+    (summary,) = (element for element in read.having("div") if element.get("data-part") == "summary")
     assert summary["class"] == "summary is-degraded"
     said = " ".join(read.text[read.text.index("node-3 down") :].split())
     since = day_and_time(cluster.members()["members"][2]["since"])
     assert re.match(f"node-3 down since {since} web.marathon: 3 of 4 backends[ a-z]* api.marathon: ", said)
     assert "node-4 drained by anna: new disk since " in said
     assert "well" not in read.text
-    assert {"#node=node-3", "#vip=tcp://198.18.0.1:443"} <= {one["href"] for one in read.having("a")}
+    assert {"#node=node-3", "#vip=tcp://198.18.0.1:443"} <= {element["href"] for element in read.having("a")}
 
 
 def test_the_first_line_counts_many_nodes_and_vips() -> None:

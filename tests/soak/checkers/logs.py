@@ -88,8 +88,8 @@ class Logs:
             self.writes[node] += event == "sync"
         if event not in _JUDGED_EVENTS:
             return []
-        for one in _ALLOWED:
-            if one.event == event and one.text.search(said) and one.when(done):
-                self.allowed[f"{event}: {one.reason}"] += 1
+        for allowed in _ALLOWED:
+            if allowed.event == event and allowed.text.search(said) and allowed.when(done):
+                self.allowed[f"{event}: {allowed.reason}"] += 1
                 return []
         return [Finding("logs", node, f"{event} without a cause: {said[:500]}")]

@@ -44,7 +44,7 @@ def one(row: dict[str, Any]) -> Instance:
 
 def follow(last: SourceState, *instances: Instance, tags: tuple[str, ...] = ()) -> SourceState:
     """The state of the same service after that one."""
-    seen = {f"minuteman.{tag}" for one in instances for tag in one.tags}
+    seen = {f"minuteman.{tag}" for instance in instances for tag in instance.tags}
     return assemble({}, {"web": seen | set(tags)}, {"web": list(instances)}, with_agents=False, last=last)
 
 
@@ -129,7 +129,7 @@ def test_null_fields_read_as_empty() -> None:
 )
 def test_an_instance_that_takes_no_connections_is_left_out_alone(changes: dict[str, Any], reason: str) -> None:
     found, problems = read_instances([row(**changes), row(service={"ID": "web-2", "Address": "10.0.0.6"})])
-    assert [one.address for one in found] == ["10.0.0.6"]
+    assert [instance.address for instance in found] == ["10.0.0.6"]
     assert [problem.where for problem in problems] == ["web web-1 on n1"]
     assert reason in problems[0].reason
 
@@ -436,7 +436,7 @@ def seen(
         frozenset({f"web {failing}"}) if failing else frozenset(),
         is_whole=is_whole,
     )
-    return found, [one.where.removeprefix("web ") for one in found.instances]
+    return found, [instance.where.removeprefix("web ") for instance in found.instances]
 
 
 def test_instances_from_before_something_was_left_out_stay_unless_they_fail() -> None:

@@ -81,7 +81,7 @@ def source_of(engine: Engine, **options: Any) -> DockerSource:
 
 
 def shown(state: SourceState) -> dict[str, list[str]]:
-    return {str(vip.key): [f"{one.key}*{one.weight}" for one in vip.backends] for vip in state.vips}
+    return {str(vip.key): [f"{backend.key}*{backend.weight}" for backend in vip.backends] for vip in state.vips}
 
 
 async def comes(states: AsyncIterator[SourceState], expected: dict[str, list[str]]) -> SourceState:

@@ -27,7 +27,7 @@ async def test_a_collision_is_named_while_it_lasts(autojump_clock):  # noqa: ARG
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(names.follow, inspect)
-        names.listed([{"Id": one, "State": "running"} for one in "abcd"])
+        names.listed([{"Id": letter, "State": "running"} for letter in "abcd"])
         await trio.sleep(5)
         assert not list(names.collisions({"web.docker"}))
         (text,) = names.collisions({"db.docker"})
@@ -48,7 +48,7 @@ async def test_a_name_with_an_underscore_collides_too(autojump_clock):  # noqa: 
     async def inspect(container_id):
         return engine[container_id]
 
-    names.listed([{"Id": one, "State": "running"} for one in engine])
+    names.listed([{"Id": item, "State": "running"} for item in engine])
     with trio.move_on_after(5):
         await names.follow(inspect)
     (text,) = names.collisions({"job-queue.docker", "page-cache.docker"})

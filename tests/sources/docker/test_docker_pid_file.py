@@ -25,9 +25,9 @@ def seconds(path: Path | None, *changes: Callable[[Path], object], is_ending: bo
     """How long it waits, an hour at most, when the file is changed every ten seconds."""
 
     async def change() -> None:
-        for one in changes:
+        for change in changes:
             await trio.sleep(10)
-            one(path)
+            change(path)
 
     async def wait() -> float:
         pid_file = PidFile(path)

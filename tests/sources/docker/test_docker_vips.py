@@ -42,7 +42,9 @@ from tests.support.sources.docker_containers import DRIVERS, EVERY, HERE, VIP, a
 
 def shown(state: SourceState) -> dict[str, list[str]]:
     return {
-        str(vip.key): [f"{one.key}*{one.weight}" + (f" here {one.local}" if one.local else "") for one in vip.backends]
+        str(vip.key): [
+            f"{backend.key}*{backend.weight}" + (f" here {backend.local}" if backend.local else "") for backend in vip.backends
+        ]
         for vip in state.vips
     }
 
@@ -251,8 +253,8 @@ def test_a_valid_vip_counts_under_any_key_that_begins_with_vip() -> None:
 
 def test_without_the_address_of_the_host_it_is_asked_for() -> None:
     nowhere = HostNetwork((), DRIVERS)
-    for one in (container(), container(labels=VIP | {"minuteman.port": "80"}, **HOST_NETWORK)):
-        assert "add the option agent=ADDRESS to this source" in reasons(state_of(one, surroundings=nowhere))
+    for described in (container(), container(labels=VIP | {"minuteman.port": "80"}, **HOST_NETWORK)):
+        assert "add the option agent=ADDRESS to this source" in reasons(state_of(described, surroundings=nowhere))
     only_ipv6 = container(published={"80/tcp": [{"HostIp": "::", "HostPort": "2"}]})
     assert "agent=ADDRESS" in reasons(state_of(only_ipv6, surroundings=HostNetwork(("10.0.0.5",), DRIVERS)))
     bound = container(published={"80/tcp": [{"HostIp": "10.0.0.6", "HostPort": "2"}]})
@@ -279,7 +281,7 @@ def test_containers_with_one_vip_are_its_backends_and_the_first_has_a_say_in_its
 
     state = state_of(at("c", "3", scheduler="mh"), at("a", "1", scheduler="rr"), at("b", "2", scheduler="rr", drain="30"))
     (vip,) = state.vips
-    assert [one.port for one in vip.backends] == [1, 2, 3]
+    assert [backend.port for backend in vip.backends] == [1, 2, 3]
     assert (vip.settings.scheduler, vip.settings.drain_seconds) == ("rr", 30)
     assert reasons(state) == (
         "container c: minuteman.scheduler: 'mh' is ignored for tcp://11.0.0.1:80: "
@@ -470,7 +472,7 @@ def row(name: str, state: str = "running", labels: Mapping[str, str] = VIP) -> d
 
 
 def phases(known: Containers) -> list[Phase]:
-    return [one.phase for one in known]
+    return [state.phase for state in known]
 
 
 def test_the_first_event_of_a_stop_counts_whatever_an_older_answer_says() -> None:
@@ -590,7 +592,7 @@ def test_unknown_health_changes_nothing() -> None:
         ("starting", 2, Verdict.UNKNOWN),
     ):
         known.take("id-web", container(state={"StartedAt": f"2026-01-0{started}T00:00:00Z", "Health": {"Status": status}}))
-        assert [one.health for one in known] == [health]
+        assert [state.health for state in known] == [health]
 
 
 @pytest.mark.parametrize(
@@ -608,7 +610,7 @@ def test_a_container_that_is_too_old_to_be_starting_is_a_last_resort(check: dict
     known, found = Containers(), read_container(inspected)
     for _ in range(2):
         known.take("id-web", found, found.started_at + age)
-    assert [(one.health, one.has_never_passed) for one in known] == [(health, False)]
+    assert [(state.health, state.has_never_passed) for state in known] == [(health, False)]
 
 
 def test_more_containers_than_are_kept_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,7 +24,10 @@ def records(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         del family
         if not addresses or flags & socket.AI_NUMERICHOST:
             raise socket.gaierror(socket.EAI_NONAME, "unknown")
-        return [(socket.AF_INET6 if ":" in one else socket.AF_INET, type, proto, "", (one, port or 0)) for one in addresses]
+        return [
+            (socket.AF_INET6 if ":" in address else socket.AF_INET, type, proto, "", (address, port or 0))
+            for address in addresses
+        ]
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     return addresses

@@ -90,7 +90,7 @@ def source_of(cluster: Cluster, url: str = "", **options: Any) -> KubernetesSour
 
 def shown(state: SourceState) -> dict[str, list[str]]:
     """Without the API server's own Service, which each real one has."""
-    found = {str(vip.key): [f"{one.key}*{one.weight}" for one in vip.backends] for vip in state.vips}
+    found = {str(vip.key): [f"{backend.key}*{backend.weight}" for backend in vip.backends] for vip in state.vips}
     found.pop("tcp://10.96.0.1:443", None)
     return found
 
@@ -128,7 +128,7 @@ BACKEND = ["10.244.0.5:8080*1"]
             ["10.96.1.1:80"],
         ),
     ],
-    ids=lambda one: "-".join(map(str, one["spec"].values())) if isinstance(one, dict) else "",
+    ids=lambda value: "-".join(map(str, value["spec"].values())) if isinstance(value, dict) else "",
 )
 @pytest.mark.trio
 async def test_kinds_of_services(cluster: Cluster, one: Json, addresses: list[str]) -> None:
@@ -280,7 +280,9 @@ async def test_more_slices_than_a_list_has_in_one_part(cluster: Cluster) -> None
     await cluster.fill(*(endpoints(f"s{at % 60}", {f"10.244.1.{at // 60}": "ready"}, f"e{at}") for at in range(600)))
     async with reading(source_of(cluster), 60) as states:
         first = await anext(states)
-        assert shown(first) == {f"tcp://10.96.2.{at}:80": [f"10.244.1.{one}:8080*1" for one in range(10)] for at in range(60)}
+        assert shown(first) == {
+            f"tcp://10.96.2.{at}:80": [f"10.244.1.{number}:8080*1" for number in range(10)] for at in range(60)
+        }
         await Hand(cluster).write(endpoints("s50", {"10.244.1.0": "unready"}, "e50"))
         second = await anext(states)
     before = {vip.key: vip for vip in first.vips}

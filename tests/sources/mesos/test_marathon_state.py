@@ -208,7 +208,7 @@ def weights(memory: TaskMemory, *tasks: dict[str, Any], now: float = NOW, **chan
     row = app(*tasks, portDefinitions=[definition("/a:80")]) | {"healthChecks": [CHECK, CHECK | {"path": "/b"}]} | changes
     state = MarathonState({"apps": [row]}, framework="marathon", before=memory)
     found = state.tasks({}, now)
-    return state.memory(found), [one.weight for one in found]
+    return state.memory(found), [backend.weight for backend in found]
 
 
 def started(seconds: float, **changes: Any) -> dict[str, Any]:

@@ -60,7 +60,9 @@ class Reader:
         tasks = self.roster.update(state.tasks(), self.recovery.fate_of, now)
         self.memory = state.remember(self.roster.awaited)
         words = {(1, False): "in", (0, True): "halted", (0, False): "waiting"}
-        return {one.port: words[one.weight, one.is_halted] for vip in vips_of(tasks).vips for one in vip.backends}
+        return {
+            backend.port: words[backend.weight, backend.is_halted] for vip in vips_of(tasks).vips for backend in vip.backends
+        }
 
 
 def event(kind: str, **body: Any) -> Row:
@@ -69,7 +71,7 @@ def event(kind: str, **body: Any) -> Row:
 
 def get_state(frameworks: str = "frameworks", **tasks: list[Row]) -> Row:
     return {
-        "get_agents": {"agents": [{"agent_info": one, "pid": one["pid"]} for one in (A, B)]},
+        "get_agents": {"agents": [{"agent_info": host, "pid": host["pid"]} for host in (A, B)]},
         "get_frameworks": {frameworks: [{"framework_info": {"id": "F", "name": "marathon"}}]},
         "get_tasks": tasks,
     }

@@ -15,7 +15,7 @@ from pyminuteman.sources.mesos.recordio import HEADER_MAX_BYTES, RecordDecoder, 
 def pieces(data: bytes, cuts: list[int]) -> list[bytes]:
     """The data cut at those places, which are taken modulo its length."""
     places = sorted({0, len(data), *(cut % (len(data) + 1) for cut in cuts)})
-    return [data[one:other] for one, other in pairwise(places)]
+    return [data[start:other] for start, other in pairwise(places)]
 
 
 def decode(data: bytes, cuts: list[int], record_max: int = 1000) -> tuple[list[bytes], str]:

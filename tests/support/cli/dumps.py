@@ -18,8 +18,8 @@ def contents(path: Path) -> tuple[dict[str, str], dict[str, Any]]:
         assert all(entry.isfile() and entry.mode == 0o600 for entry in archive)
         found = {entry.name.partition("/")[2]: archive.extractfile(entry).read().decode() for entry in archive}  # type: ignore[union-attr]
     manifest = json.loads(found["MANIFEST.json"])
-    assert set(found) - {"MANIFEST.json"} == {one["name"] for one in manifest["parts"] if one["state"] == "ok"}
-    return found, manifest | {"parts": {one["name"]: one for one in manifest["parts"]}}
+    assert set(found) - {"MANIFEST.json"} == {part["name"] for part in manifest["parts"] if part["state"] == "ok"}
+    return found, manifest | {"parts": {part["name"]: part for part in manifest["parts"]}}
 
 
 @pytest.fixture

@@ -46,7 +46,9 @@ class Cluster:
 
     def set_dead(self, hosts) -> None:
         self.dead = set(hosts)
-        self.node.members = members(*((one, DOWN if host in self.dead else ALIVE) for host, one in enumerate(self.records)))
+        self.node.members = members(
+            *((record, DOWN if host in self.dead else ALIVE) for host, record in enumerate(self.records))
+        )
 
     def probe(self, seconds: float, silent) -> None:
         """Let the probes run, without a look."""

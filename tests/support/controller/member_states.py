@@ -34,4 +34,4 @@ def record(number: int, address: str, *more: str) -> Record:
 
 
 def members(*those: tuple[Record, MemberStatus]) -> dict[NodeId, Member]:
-    return {one.id: Member(one, status, 0.0) for one, status in those}
+    return {member.id: Member(member, status, 0.0) for member, status in those}

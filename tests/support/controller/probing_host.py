@@ -58,9 +58,9 @@ class Network:
 
     def step(self, until: float) -> bool:
         """Go to the next event; return whether a result is news."""
-        self.now = max(self.now, min(until, self._probes.due, *(one[0] for one in self._running)))
-        ended = [one for one in self._running if one[0] <= self.now]
-        self._running = [one for one in self._running if one[0] > self.now]
+        self.now = max(self.now, min(until, self._probes.due, *(running[0] for running in self._running)))
+        ended = [running for running in self._running if running[0] <= self.now]
+        self._running = [running for running in self._running if running[0] > self.now]
         news = [record(probe, result, str(result), self.now) for _, record, probe, result in ended]
         for probe in self._probes.take(self.now, 256):
             self.probed.append((self.now, probe))
@@ -154,4 +154,4 @@ class Host(Network):
 
     def out(self, at: VIPKey = WEB) -> dict[int, str]:
         exclusions = self.state.resolutions[at].exclusions
-        return {int(one.backend.address.rpartition(".")[2]): one.reason.name.lower() for one in exclusions}
+        return {int(exclusion.backend.address.rpartition(".")[2]): exclusion.reason.name.lower() for exclusion in exclusions}

@@ -46,7 +46,7 @@ class Watcher(Host):
 
     def decide(self) -> None:
         checks = self.steering.checks()
-        results = {one: self.results.get(number_of(target.check), UNDECIDED) for one, target in checks.items()}
+        results = {key: self.results.get(number_of(target.check), UNDECIDED) for key, target in checks.items()}
         steer(self.steering, results, self.now)
         self.state = self.table.refresh(lambda _host: Reach.UP)
 

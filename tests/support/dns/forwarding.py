@@ -39,7 +39,9 @@ async def forwarding(tmp_path, *resolvers):
     """
     outside = Responder(ZoneConfig(zone="example"))
     outside.publish({"www.shop": NameRecord(("192.0.2.80",))})
-    (tmp_path / "resolv.conf").write_text("# by DHCP\nsearch lan\n" + "".join(f"nameserver {one}\n" for one in resolvers))
+    (tmp_path / "resolv.conf").write_text(
+        "# by DHCP\nsearch lan\n" + "".join(f"nameserver {resolver}\n" for resolver in resolvers)
+    )
     async with serving() as server, trio.open_nursery() as nursery:
         (upstream,) = await nursery.start(DNSServer(outside, [Endpoint("127.0.0.9", 0)]).run)
         server.forwarder = Forwarder(tmp_path / "resolv.conf", upstream.port, timeout_seconds=PATIENCE_SECONDS)

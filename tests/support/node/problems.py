@@ -10,7 +10,7 @@ async def problem(node, kind, *, is_there=True):
     with trio.fail_after(90):
         while True:
             status = await node.status()
-            texts = [one.text for one in status.problems if one.kind == kind]
+            texts = [problem.text for problem in status.problems if problem.kind == kind]
             if bool(texts) == is_there and status.state != "waiting":
                 break
             await trio.sleep(0.05)

@@ -52,7 +52,7 @@ class Site(BalancedHost):
             self.close_later(servers[-1].close)
         self.claim(version, port, nodes, more)
         until(lambda: len(self.in_use(port)) == len(nodes), self.log)
-        until(lambda: set(self.who(version, port, (CONTAINER, HOST))) <= {one.name for one in servers}, self.log)
+        until(lambda: set(self.who(version, port, (CONTAINER, HOST))) <= {server.name for server in servers}, self.log)
         return port, servers
 
     def close_later(self, close: Callable[[], None]) -> None:

@@ -27,7 +27,7 @@ def rows(cluster: DaemonCluster, node: int) -> dict[str, int]:
     """What its kernel has behind the VIP."""
     with cluster.table(node) as table:
         snapshot = table.snapshot()
-        return {f"{row.address}:{row.port}": row.weight for one in snapshot for row in snapshot.destinations(one.key)}
+        return {f"{row.address}:{row.port}": row.weight for service in snapshot for row in snapshot.destinations(service.key)}
 
 
 def key(cluster: DaemonCluster, node: int) -> str:

@@ -17,5 +17,5 @@ def instance(number: int, *tags: str, **changes: Any) -> Instance:
 
 
 def tagged(*instances: Instance, service: str = "web", tags: tuple[str, ...] = ()) -> SourceState:
-    seen = {f"minuteman.{tag}" for one in instances for tag in one.tags}
+    seen = {f"minuteman.{tag}" for instance in instances for tag in instance.tags}
     return assemble({}, {service: seen | set(tags)}, {service: list(instances)}, with_agents=False)

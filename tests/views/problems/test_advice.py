@@ -29,6 +29,6 @@ def test_a_refused_address_gets_a_short_remedy(networks: list[str], words: str) 
 
 @pytest.mark.parametrize("is_unhealthy", [True, False])
 def test_trace_is_not_advised_for_a_failed_check(*, is_unhealthy: bool) -> None:
-    state = desired(unhealthy={(None, one) for one in (ONE, TWO, THREE)}) if is_unhealthy else desired(down=" ".join(HOSTS))
+    state = desired(unhealthy={(None, node) for node in (ONE, TWO, THREE)}) if is_unhealthy else desired(down=" ".join(HOSTS))
     (_, text), *_ = failed_open(observation(desired=state))
     assert ("correct the check" in text, "minuteman trace" in text) == (is_unhealthy, not is_unhealthy)

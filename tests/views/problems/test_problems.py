@@ -26,7 +26,9 @@ from tests.support.api.answers import backends, texts
 def claiming(*settings: VIPSettings) -> Observation:
     """The example node, with one claim on the same VIP for each of these settings."""
     table = DesiredTable()
-    table.replace([Claim(VIP(WEB, (Backend("10.0.0.1", 80),), one), f"s{number}") for number, one in enumerate(settings)])
+    table.replace(
+        [Claim(VIP(WEB, (Backend("10.0.0.1", 80),), setting), f"s{number}") for number, setting in enumerate(settings)]
+    )
     return observation(desired=table.refresh(lambda _: Reach.UP))
 
 

@@ -165,7 +165,7 @@ async def calls_for_one_change(source, check, size):
         count += event == "call" and "/pyminuteman/" in frame.f_code.co_filename
 
     def vips(host):
-        others = {f"11.0.1.{at}": [Backend(f"10.1.{at}.{one + 1}", 80) for one in range(size)] for at in range(1, 21)}
+        others = {f"11.0.1.{at}": [Backend(f"10.1.{at}.{number + 1}", 80) for number in range(size)] for at in range(1, 21)}
         listed = others | {"11.0.0.1": [Backend("10.0.0.21", 80), Backend(f"10.0.0.{host}", 80)]}
         return [VIP.tcp(address, 80, backends, VIPSettings(check=check)) for address, backends in listed.items()]
 

@@ -90,7 +90,7 @@ def test_a_copy_counts_only_from_a_node_that_publishes_the_absent_claim(entries)
 @BOTH_KINDS
 def test_only_the_nodes_that_publish_the_absent_claim_repeat_its_results(entries) -> None:
     node = left_alone(entries)
-    node.members |= members(*((one, ALIVE) for one in LOWER))
+    node.members |= members(*((node, ALIVE) for node in LOWER))
     assert (node.weights(), entries_of(node)) == (OUT, {})
 
 
@@ -179,7 +179,7 @@ def test_a_failure_stays_published_while_its_source_cannot_be_read_after_a_resta
 def test_passes_of_the_default_check_cost_a_refresh_nothing() -> None:
     def cost(size: int) -> int:
         listed = [Backend(f"10.9.{at // 250}.{1 + at % 250}", 80) for at in range(size)]
-        node = Node(others=claimed(*listed) | {f"{GOOD}{one.key}": b"" for one in listed})
+        node = Node(others=claimed(*listed) | {f"{GOOD}{vip.key}": b"" for vip in listed})
         node.begin()
         node.look()
         return calls_of(node.look)

@@ -135,7 +135,7 @@ class Judge:
 
     def hear(self, said):
         written = [(node, self.entries({PAIR: health}, ())) for node, health in said.items()]
-        self.read([("verdict/x/y", A, b""), *((*one, node, *one.values()) for node, one in written)])
+        self.read([("verdict/x/y", A, b""), *((*entry, node, *entry.values()) for node, entry in written)])
 
     def read(self, entries):
         self.store.said = [Entry(*entry) for entry in entries]
@@ -354,7 +354,7 @@ async def test_a_primary_and_a_replica_vip_share_servers_through_a_failover(tmp_
     async def become(*tables):
         def table_of(host):
             snapshot = host.kernel.read()
-            return tuple({row.address: row.weight for row in snapshot.destinations(one.key)} for one in snapshot)
+            return tuple({row.address: row.weight for row in snapshot.destinations(service.key)} for service in snapshot)
 
         await until_async(lambda: all(table_of(host) == tables for host in hosts))
 
@@ -381,7 +381,7 @@ async def test_a_node_ends_a_slow_start_without_any_news(tmp_path):
         return VIP(PRIMARY, [Backend(f"10.0.0.{n}", 80, 3) for n in numbers], VIPSettings("rr", slow_start_seconds=seconds))
 
     def has_slow_start(seconds):
-        return [one.vip.settings.slow_start_seconds for one in host.node.state.resolutions.values()] == [seconds]
+        return [resolution.vip.settings.slow_start_seconds for resolution in host.node.state.resolutions.values()] == [seconds]
 
     async with cluster(1, tmp_path) as (host,):
         for seconds in (0, 3600):  # the first backend is in use before the VIP gets its slow start

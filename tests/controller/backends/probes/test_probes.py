@@ -172,7 +172,7 @@ def test_a_flapping_backend_that_answers_is_used_when_nothing_else_works(forward
     assert host.out() == {2: "ejected"}
     host.fails(REFUSED, 1)
     host.run(0.2)
-    assert [one.reason for one in host.state.failed_open] == [Reason.EJECTED]
+    assert [failure.reason for failure in host.state.failed_open] == [Reason.EJECTED]
 
 
 @also_routed_in_ci
@@ -198,7 +198,7 @@ def test_silence_of_all_takes_nothing_out_and_is_reported(count: int, forward: s
     for _ in range(100 - round(10 * skipped_seconds)):
         host.run(0.1)
         assert host.out() == {}
-    assert [one.reason for one in host.state.failed_open] == [Reason.EJECTED]
+    assert [failure.reason for failure in host.state.failed_open] == [Reason.EJECTED]
 
 
 def test_a_drained_sibling_is_no_alternative() -> None:
@@ -259,9 +259,9 @@ def test_a_silent_host_loses_its_weight_then_its_rows_and_each_backend_returns_b
     assert (host.weights(), host.states.decision.cuts.dead) == ({2: 1}, {key(1, 80), key(1, 81)})
     host.answers = {key(1, 81): REFUSED}
     host.hears(Gossip.ALIVE, 1)
-    assert [one.reason for one in host.state.exclusions] == [Reason.WAITING] * 2
+    assert [exclusion.reason for exclusion in host.state.exclusions] == [Reason.WAITING] * 2
     host.run(0.01)
-    assert [(one.backend.port, one.reason) for one in host.state.exclusions] == [(81, Reason.EJECTED)]
+    assert [(exclusion.backend.port, exclusion.reason) for exclusion in host.state.exclusions] == [(81, Reason.EJECTED)]
     assert (host.states.decision.cuts.dead, host.states.probes.hosts, host.states.ejections_total) == (set(), {}, 0)
 
 
@@ -418,7 +418,7 @@ def test_one_answering_backend_is_looked_for_among_a_few() -> None:
     assert host.states.answers(vip, host.now) is Verdict.UNKNOWN
     host.run(0.1)
     assert (host.states.answers(vip, host.now), len(host.probed)) == (Verdict.GOOD, 2)
-    host.answers = {one.key: REFUSED for one in vip.backends}
+    host.answers = {backend.key: REFUSED for backend in vip.backends}
     host.run(10)
     while (verdict := host.states.answers(vip, host.now)) is Verdict.UNKNOWN:
         host.run(0.01)
@@ -428,7 +428,7 @@ def test_one_answering_backend_is_looked_for_among_a_few() -> None:
 def test_a_claim_that_cannot_be_probed_answers_while_its_host_is_not_dead() -> None:
     vip = web(1, VIPKey.udp("11.0.0.1", 53))
     host = Host(vip)
-    assert [host.states.answers(one, host.now) for one in (vip, web())] == [Verdict.GOOD, Verdict.BAD]
+    assert [host.states.answers(other, host.now) for other in (vip, web())] == [Verdict.GOOD, Verdict.BAD]
     host.answers["10.0.0.1"] = SILENT
     host.hears(Gossip.SUSPECTED, 1)
     host.run(13)

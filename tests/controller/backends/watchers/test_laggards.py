@@ -270,7 +270,7 @@ def test_memory_is_bounded(monkeypatch) -> None:
     assert list(host.laggards.samples.histories) == [place(2), place(3), place(4)]
     host.wait(700)
     host.rounds(100, to=[1])
-    assert [len(one.samples) for one in host.laggards.samples.histories.values()] == [samples.KEPT]
+    assert [len(history.samples) for history in host.laggards.samples.histories.values()] == [samples.KEPT]
     assert len(host.laggards.samples._waiting) == samples.KEPT
 
 
