@@ -6,6 +6,7 @@ Code in this package uses only the present names.
 from __future__ import annotations
 
 import sys
+from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -85,6 +86,8 @@ _RENAMED: Final = {
     "kv.etcd_values": "kv.etcd.values",
     "node.rehearsal": "node.dry_run",
     "node.shortfall": "views.not_balanced",
+    "parsing.costly": "parsing.limits",  # `from pyminuteman.plain import costly` looks here
+    "parsing.strangers": "parsing.other_formats",
     "plain": "parsing",
     "plain.costly": "parsing.limits",
     "plain.strangers": "parsing.other_formats",
@@ -122,8 +125,11 @@ class _Finder:
     def find_spec(self, name: str, _path: object, _target: object = None, /) -> ModuleSpec | None:
         return ModuleSpec(name, self) if name in self._new_names else None  # type: ignore[arg-type]
 
-    def create_module(self, _spec: ModuleSpec) -> None:
-        return None
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        # Another thread that imports the same name at this moment can keep the stand-in, so it must work too.
+        stand_in = ModuleType(spec.name)
+        vars(stand_in)["__getattr__"] = partial(getattr, import_module(self._new_names[spec.name]))
+        return stand_in
 
     def exec_module(self, module: ModuleType) -> None:
         # The import statement takes its result from sys.modules, so both names are one module.

@@ -41,6 +41,27 @@ for old, new in new_names().items():
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.heavy
+def test_several_threads_import_an_old_name_at_once() -> None:
+    program = """
+from concurrent.futures import ThreadPoolExecutor
+import pyminuteman
+
+def load(_):
+    from pyminuteman.membership.trio_driver import Membership
+    return Membership
+
+with ThreadPoolExecutor(4) as pool:
+    assert len(set(pool.map(load, range(4)))) == 1
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_renamed_module_is_found_in_its_renamed_package() -> None:
+    assert __import__("pyminuteman.plain", fromlist=["costly"]).costly is import_module("pyminuteman.parsing.limits")
+
+
 def test_a_pickle_of_a_release_finds_its_class() -> None:
     assert pickle.loads(b"cpyminuteman.membership.members\nMember\n.") is import_module("pyminuteman.membership").Member  # noqa: S301
 
