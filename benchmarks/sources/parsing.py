@@ -132,11 +132,11 @@ INPUTS = {
     ),
     "json": Input(
         *("JSON file", "backends", BACKENDS, SERVICES, BACKENDS, documents.json_file),
-        *(plain("json"), of_document, "plain.text.parse", "read_document"),
+        *(plain("json"), of_document, "parsing.text.parse", "read_document"),
     ),
     "toml": Input(
         *("TOML file", "backends", BACKENDS, SERVICES, BACKENDS, documents.toml_file),
-        *(plain("toml"), of_document, "plain.text.parse (tomllib)", "read_document"),
+        *(plain("toml"), of_document, "parsing.text.parse (tomllib)", "read_document"),
     ),
     "rules": Input(
         *("rules of ipvsadm", "destinations", BACKENDS, SERVICES, BACKENDS, documents.rules_file),

@@ -20,21 +20,21 @@ from tests.support.pages.all_pages import PAGES as DOCUMENTS
 PAGES = [*DOCUMENTS, *sorted((ROOT / "examples").rglob("*.md")), *sorted((ROOT / "benchmarks").rglob("README.md"))]
 TYPED = {
     "README.md": "packaging/pages_as_typed.py",
-    "docs/cli.md": "docs/test_one_host.py",
+    "docs/cli.md": "support/pages/one_host.py",
     "docs/demo.md": "examples/test_demo.py",
-    "docs/doctor.md": "docs/test_one_host.py",
+    "docs/doctor.md": "support/pages/one_host.py",
     "docs/how-to/deploy-with-compose.md": "docs/test_compose.py",
-    "docs/how-to/drain.md": "docs/test_one_host.py",
+    "docs/how-to/drain.md": "support/pages/one_host.py",
     "docs/how-to/install-as-a-service.md": "packaging/fresh_debian.py",
     "docs/how-to/run-in-a-container.md": "packaging/container_image.py",
     "docs/library.md": "docs/test_library_web_servers.py",
     "docs/sources/consul.md": "docs/test_source_pages.py",
     "docs/sources/etcd.md": "sources/test_etcd.py",
     "docs/sources/kubernetes.md": "docs/test_kubernetes_page.py",
-    "docs/sources/push.md": "docs/test_one_host.py",
+    "docs/sources/push.md": "support/pages/one_host.py",
     "docs/tutorial.md": "packaging/fresh_debian.py",
     "docs/web-page.md": "packaging/pages_as_typed.py",
-    "docs/without-a-daemon.md": "docs/test_one_host.py",
+    "docs/without-a-daemon.md": "support/pages/one_host.py",
     "examples/expose/haproxy/README.md": "examples/test_docker_examples.py",
 }
 """Who carries out the commands of each page that has blocks of them."""

@@ -7,7 +7,11 @@ import re
 from pyminuteman.host.sysctls import settings
 from tests.conftest import ROOT
 
-SOURCES = [*sorted((ROOT / "pyminuteman/host").rglob("*.py")), ROOT / "pyminuteman/cli/doctor/config.py"]
+SOURCES = [
+    *ROOT.glob("pyminuteman/host/**/*.py"),
+    *ROOT.glob("pyminuteman/doctor/*.py"),
+    ROOT / "pyminuteman/cli/doctor/config.py",
+]
 DOCTOR = (ROOT / "docs/doctor.md").read_text()
 
 
