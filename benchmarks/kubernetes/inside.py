@@ -17,6 +17,7 @@ import tempfile
 import time
 from contextlib import ExitStack
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -145,7 +146,9 @@ def clear(directory: Path) -> None:
 
     Its own ``--cleanup`` leaves sets that rules still name, and the next start is shorter by those.
     """
-    rules = [f"iptables -t {table} {word}" for word in ("-F", "-X") for table in ("nat", "filter")]
+    # kube-proxy writes rules for both families, and a set that a rule names cannot be destroyed.
+    places = product(("iptables", "ip6tables"), ("-F", "-X"), ("nat", "filter"))
+    rules = [f"{program} -t {table} {word}" for program, word, table in places]
     words = ["set -e", *rules, "ipset destroy", "ip link delete kube-ipvs0 2>/dev/null || true"]
     subprocess.run(["sh", "-c", "; ".join(words)], env=environment(directory), check=True)
     with IPVSTable(scope=Scope.everything()) as table:

@@ -31,6 +31,7 @@ from pyminuteman.testing.kubernetes_server import programs, why_no_kubernetes  #
 RESULTS = HERE / "results"
 KUBE_PROXYS = ("nf_conntrack_netlink", "ip_set", "ip_set_hash_ip", "ip_set_hash_ipport", "ip_set_hash_ipportip")
 KUBE_PROXYS += ("ip_set_hash_ipportnet", "ip_set_bitmap_port", "xt_set", "xt_addrtype", "xt_nat", "xt_REDIRECT", "xt_statistic")
+KUBE_PROXYS += ("ip6table_filter",)
 
 
 def measure(plan: Plan) -> dict[str, Any]:
