@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tomllib
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from ipaddress import IPv4Network
 from operator import attrgetter
 
@@ -49,17 +50,23 @@ def test_a_token_is_found_however_it_was_copied(form):
     assert read_token(form.format(TOKEN.text, TOKEN.text[40:])) == TOKEN
 
 
+def without_its_checksum(token):
+    packed = urlsafe_b64decode(token.text.removeprefix("mm1-") + "==")
+    return "mm1-" + urlsafe_b64encode(packed[:-4]).decode().rstrip("=")
+
+
 @pytest.mark.parametrize(
     "text",
     [
         "",
         TOKEN.text[:-3],
+        without_its_checksum(TOKEN),
         TOKEN.text[:30] + TOKEN.text[31:],
         Token(TOKEN.keys, (), {}, has_docker=False).text,
         Token(TOKEN.keys, TOKEN.contacts, {"health.check": "exec:/bin/true"}, has_docker=False).text,
         Token(TOKEN.keys, TOKEN.contacts, {"policy.rule": [{"[health]\ncheck": "tcp"}]}, has_docker=False).text,
     ],
-    ids=["none", "cut", "mistyped", "no contacts", "a program", "other lines"],
+    ids=["none", "cut", "no checksum", "mistyped", "no contacts", "a program", "other lines"],
 )
 def test_a_bad_token_is_refused_and_not_quoted(text):
     with pytest.raises(ConfigurationError, match="'minuteman token' on any member") as caught:

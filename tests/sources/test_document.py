@@ -408,6 +408,14 @@ def test_an_entry_that_is_still_in_use_is_not_parsed_again() -> None:
         parse_vip(entry | {"backend": [{"address": "10.0.0.5", "port": 8080, "weight": True}]}, "")
 
 
+def test_backends_that_are_nested_too_deeply_to_print_are_refused() -> None:
+    nested: list[object] = []
+    for _ in range(200_000):
+        nested = [nested]
+    with pytest.raises(SourceError, match="backend"):
+        parse_vip({"listen": "tcp://198.18.0.1:80", "backend": nested}, "")
+
+
 def test_a_second_reading_has_the_same_warnings_and_names() -> None:
     crossed = {"listen": ["tcp://198.18.0.1:80", "tcp://198.18.0.1:443"], "backend": ["10.0.0.5:80", "10.0.0.5:443"]}
     document = {"vip": [crossed, {"listen": "tcp://198.18.0.2:80", "backend": ["web.example.org:80"]}]}
