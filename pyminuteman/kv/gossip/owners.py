@@ -92,7 +92,8 @@ class OwnerTable:
         found = []
         for key in self._order.with_prefix(prefix):
             values = self._by_key[key]
-            found += [Entry(key, owner, values[owner]) for owner in (sorted(values) if len(values) > 1 else values)]
+            for owner in sorted(values) if len(values) > 1 else values:
+                found.append(Entry(key, owner, values[owner]))  # noqa: PERF401 - most keys have one owner
         return found
 
     def shown(self) -> Iterator[tuple[NodeId, int]]:

@@ -27,7 +27,9 @@ import trio
 
 from pyminuteman._system.state_files import newest, read_state, remove_state, spare_of, write_state
 from pyminuteman._system.whole_file import set_aside
+from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman._util.strings import parse_digits
+from pyminuteman._util.time_slice import in_slices
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
@@ -97,13 +99,20 @@ def _serial(value: object) -> int:
     return parse_digits(value.decode("ascii", "replace")) or 0
 
 
-def _is_same(state: SourceState, claims: Iterable[Claim]) -> bool:
+def _is_same(state: SourceState, claims: Iterable[Claim]) -> Pieces[bool]:
     """Whether these are the claims of that document, as far as claims can tell."""
 
     def outline(claim: Claim) -> object:
         return list(map(_OF_BACKEND, claim.vip.backends)), _OF_SETTINGS(claim.vip.settings), claim.check_text
 
-    return {vip.key: outline(Claim(vip)) for vip in state.vips} == {claim.vip.key: outline(claim) for claim in claims}
+    by_vip = {claim.vip.key: claim for claim in claims}
+    if len(by_vip) != len(state.vips):
+        return False
+    for vip in state.vips:
+        if vip.key not in by_vip or outline(by_vip[vip.key]) != outline(Claim(vip)):
+            return False
+        yield
+    return True
 
 
 class SavedPushes:
@@ -214,7 +223,7 @@ class SavedPushes:
             await self._runner.wait_applied()
         for name, push in pushes.items():
             # Claims that are withheld, or exceed a limit, would make a good file look stale.
-            if _is_same(push.state, self._runner.parts.builder.claims.claims_by(store.me, name)):
+            if await in_slices(_is_same(push.state, self._runner.parts.builder.claims.claims_by(store.me, name))):
                 entries[_ENTRY + name] = b"%d" % push.serial
         if entries:
             await store.change_own(entries)
@@ -248,7 +257,7 @@ class SavedPushes:
             return False  # the store was lost, or had not reached the disk
         if stored > push.serial:
             return True
-        return not _is_same(push.state, claims)
+        return not at_once(_is_same(push.state, claims))
 
     def _fill(self, claims: ClaimTable, entries: dict[str, bytes]) -> None:
         for key, value in entries.items():
