@@ -335,9 +335,12 @@ def test_a_changed_setting_leaves_nothing_in_a_container(daemon, containers):
             stack.callback(Answerer("host", address).close)
         server = stack.enter_context(socket.create_server((HOST, 8001)))
         daemon.start()
+        # Until the container has the VIP's address, the host's table serves it, and that is not what this tests.
+        until(lambda: shown("route", "show", "table", "local", OWN), "the container has the address")
         until(lambda: blue.ask(VIP)[0] == blue.ask(VIP6)[0] == "host", "the container is served")
         kept = stack.enter_context(in_namespace(blue.path, lambda: socket.create_connection((OWN, 80), timeout=5)))
         far = stack.enter_context(server.accept()[0])
+        assert f" {kept.getsockname()[1]:04X} " in in_namespace(blue.path, Path("/proc/thread-self/net/ip_vs_conn").read_text)
 
         restart_with('device = "vips1"')
         until(lambda: devices() == ["vips1"], "the old device goes")
