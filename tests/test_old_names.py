@@ -20,6 +20,11 @@ def is_a_file(module: str) -> bool:
     return path.with_suffix(".py").exists() or (path / "__init__.py").exists()
 
 
+def assert_passes_in_a_new_process(program: str) -> None:
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 def test_every_released_module_has_a_file_or_a_new_name() -> None:
     assert [module for module in RELEASED if not is_a_file(module) and module not in new_names()] == []
 
@@ -37,8 +42,7 @@ for old, new in new_names().items():
     assert import_module(old) is import_module(new), old
     assert import_module(new).__spec__.name == new, old
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert_passes_in_a_new_process(program)
 
 
 @pytest.mark.heavy
@@ -54,8 +58,7 @@ def load(_):
 with ThreadPoolExecutor(4) as pool:
     assert len(set(pool.map(load, range(4)))) == 1
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert_passes_in_a_new_process(program)
 
 
 def test_a_renamed_module_is_found_in_its_renamed_package() -> None:

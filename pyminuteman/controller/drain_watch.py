@@ -22,7 +22,7 @@ _READING_SHARE: Final = 0.2
 """A long list of connections is slow to read, and gets at most this share of the time."""
 
 
-async def place_reports(store: Store, reports: Mapping[str, bytes], *, has_room: bool) -> dict[str, bytes]:
+async def place_reports(store: Store, reports: Mapping[str, bytes], *, has_room: bool) -> Mapping[str, bytes]:
     """The reports to publish as entries. Without room for them, they are written to this node's register instead."""
     key, overflow = drain_reports.overflow_key(store.me), None
     if reports and not has_room:
@@ -31,8 +31,8 @@ async def place_reports(store: Store, reports: Mapping[str, bytes], *, has_room:
         if store.read(key) != overflow:
             await store.update(key, Remove() if overflow is None else Assign(overflow))
     except StoreError:
-        return dict(reports)  # the publisher reports what it cannot write, and tries again
-    return dict(reports) if has_room else {}
+        return reports  # the publisher reports what it cannot write, and tries again
+    return reports if has_room else {}
 
 
 class DrainWatch:
