@@ -197,6 +197,20 @@ async def test_a_loss_that_others_hold_back_is_shown_and_cannot_be_confirmed_onc
 
 
 @on_virtual_clock
+async def test_the_end_of_a_hold_is_published_without_waiting_for_a_decision(monkeypatch) -> None:
+    """A decision sees no change if the hold has also begun since the last one."""
+    async with open_cluster() as cluster:
+        node = await cluster.start(read(Registry()))
+        await say(node, vip(WEB, *FOUR))
+        await say(node, vip(WEB, 11))
+        assert removals.HELD_BACK in node.runner.store.own()
+        monkeypatch.setattr(node.runner, "wake", lambda: None)
+        assert node.rig.reconciler.confirm(node.rig.reconciler.status.held.identity)
+        await trio.sleep(5)
+        assert removals.HELD_BACK not in node.runner.store.own()
+
+
+@on_virtual_clock
 async def test_a_host_that_never_had_the_vip_confirms_its_removal() -> None:
     async with open_cluster() as cluster:
         one, two = await cluster.start(read(Registry())), await cluster.start()
