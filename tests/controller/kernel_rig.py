@@ -78,6 +78,7 @@ class Rig:
         *,
         host: bool = False,
         sweeper: Any = None,
+        resets: Any = None,
         **options: Any,
     ) -> None:
         self.kernel = Kernel() if kernel is None else kernel
@@ -94,6 +95,7 @@ class Rig:
             emit=lambda kind, *_: self.events.append(kind),
             host=self.host if host else None,
             sweeper=sweeper,
+            resets=resets,
             on_result=lambda *_: self.synced_at.append(trio.current_time()),
             clock=trio.current_time,
             rng=Random(0),  # noqa: S311 - of a test

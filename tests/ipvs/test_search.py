@@ -49,6 +49,14 @@ def with_checks(count, tracked):
     return replace(tracked, open=tracked.open + [replace(check, expires_seconds=0) for check in checks])
 
 
+def test_a_destination_takes_no_new_connections_before_its_own_are_searched():
+    host = BusyHost(answer(active=1))
+    host.connections = [line(1), line(2, "SYN_RECV")]
+    assert (host.converge(STAYS), host.cut) == ([1, 0], [])
+    host.connections = [line(1), line(2), line(3)]
+    assert (host.converge(STAYS), host.cut) == ([1], [1, 2, 3])
+
+
 def test_new_connections_move_while_the_search_goes_on():
     host = BusyHost(answer("ESTABLISHED", active=1))
     host.may_answer.clear()
@@ -60,7 +68,8 @@ def test_new_connections_move_while_the_search_goes_on():
 
 def test_a_destination_that_returns_during_the_search_keeps_its_connections():
     host = BusyHost(answer("ESTABLISHED", active=1))
-    host.converge(STAYS)
+    for _ in range(2):
+        host.converge(STAYS)
     assert (host.converge(STAYS, LEAVES), host.cut) == ([1, 1], [])
 
 
@@ -75,7 +84,8 @@ def test_the_search_does_not_begin_a_second_drain():
 def test_the_list_supplies_what_conntrack_lacks():
     host = BusyHost(answer("ESTABLISHED", active=2))
     host.connections += [line(1), line(2)]
-    host.converge(STAYS)
+    for _ in range(2):
+        host.converge(STAYS)
     assert (host.converge(STAYS), host.cut) == ([1], [1, 2])
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import socket
+import time
 from pathlib import Path
 
 import pytest
@@ -16,6 +18,9 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 pytestmark = pytest.mark.kernel
 
 PORT, CHECK_PORT = 8000, 8008
+CLIENTS = 800
+"""This stays below the usual limit of open files."""
+TCP_ESTABLISHED = 1
 MORE = (
     f'scheduler = "rr"\ncut_connections = true\ncheck = {{ kind = "syn", port = {CHECK_PORT}, interval = 0.3, timeout = 10 }}'
 )
@@ -63,6 +68,39 @@ def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: 
                 clients[*place, both[0]].recv(99)
             clients[*place, both[1]].sendall(b"who")
             assert clients[*place, both[1]].recv(99).decode() == both[1]
+
+
+def is_established(client: socket.socket) -> bool:
+    return client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == TCP_ESTABLISHED
+
+
+def test_a_client_that_connects_during_the_cut_is_reset_too(tmp_path: Path) -> None:
+    """The backend is 20 ms away, so several handshakes are under way at any moment. No client sends anything."""
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(
+            DaemonCluster(SIZE, tmp_path, settings=PATIENT_DAEMONS | {"ipvs.managed": "11.0.0.0/8"}, ipv6=True)
+        )
+        host = BalancedHost(cluster, stack)
+        host.run(FIRST, "tc", "qdisc", "add", "dev", "eth0", "root", "netem", "delay", "20ms")
+        with cluster.namespaces.inside(FIRST):
+            stack.enter_context(socket.create_server(("", PORT), backlog=CLIENTS))
+        role = host.serve(FIRST, 4, CHECK_PORT)
+        check = f'check = {{ kind = "tcp", port = {CHECK_PORT}, interval = 0.1, fast_interval = 0.1, timeout = 10 }}'
+        host.claim(4, PORT, (FIRST,), f'{check}\ncut_connections = true\nwhen_all_fail = "refuse"')
+        cluster.start([HOST])
+        cluster.wait_until(lambda: count_passed(cluster) == 1, "the backend has passed its first check", 120)
+        first = stack.enter_context(host.socket(HOST, 4))
+        until(lambda: first.connect_ex((VIPS[4], PORT)) == 0, "the VIP is served")
+
+        role.close()
+        clients = [first]
+        with cluster.namespaces.inside(HOST):
+            while is_established(first) and len(clients) < CLIENTS:
+                clients.append(stack.enter_context(socket.socket()))
+                clients[-1].setblocking(False)
+                clients[-1].connect_ex((VIPS[4], PORT))
+                time.sleep(0.003)
+        until(lambda: not any(map(is_established, clients)), lambda: f"{sum(map(is_established, clients))} more are reset")
 
 
 def test_the_hosts_own_clients_of_sticky_vips_are_reset(tmp_path: Path) -> None:

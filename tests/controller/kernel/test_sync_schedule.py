@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
+from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.ipvs.records import Command
 from tests.controller.kernel_rig import API, WEB, Kernel, reconciling, vip
@@ -268,6 +269,22 @@ async def test_a_drain_on_exit_removes_an_idle_vip_while_another_one_keeps_its_c
         await rig.apply(vip(WEB, 2), vip(API, 2))
         rig.kernel.connect(WEB, SECOND, active=1)
     assert (rig.kernel.weights(WEB), rig.kernel.weights(API), rig.host.addresses) == ({2: 0}, None, {WEB.address})
+
+
+class KernelWithConntrack(Kernel):
+    def tracked_connections(self, _rows, _is_enough):
+        return {}
+
+
+@pytest.mark.parametrize(("vips", "weights"), [([vip(WEB, 1)], {1: 1}), ([], None)], ids=["backend", "VIP"])
+@on_virtual_clock
+async def test_a_removal_without_a_drain_is_in_effect_only_after_its_cut(vips, weights) -> None:
+    options = {"drain_seconds": 0, "max_loss_percent": 100}
+    async with reconciling(KernelWithConntrack(), host=True, resets=Resets(pytest.fail), **options) as rig:
+        await rig.apply(vip(WEB, 1, 2))
+        rig.kernel.connect(WEB, SECOND, active=1)
+        await rig.apply(*vips)
+        assert rig.kernel.weights() == weights
 
 
 @on_virtual_clock
