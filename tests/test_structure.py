@@ -93,7 +93,7 @@ def test_the_docstring_of_a_folder_names_all_that_it_holds(subject: str) -> None
 def test_no_test_module_imports_another() -> None:
     """What tests share belongs in ``tests/support``."""
     imported = re.compile(r"^\s*(?:from|import) tests\b[\w.]*(?:\.| import )test_", re.MULTILINE)
-    modules = [*(ROOT / "tests").rglob("test_*.py"), *(ROOT / "tests/support").rglob("*.py")]
+    modules = (ROOT / "tests").rglob("*.py")
     assert [str(path.relative_to(ROOT)) for path in modules if imported.search(path.read_text())] == []
 
 

@@ -1,32 +1,36 @@
 """A host whose list of connections is too long to read fails over, retries and drains like an idle one."""
 
 import contextlib
-import re
 import socket
-import struct
-import subprocess
-import sys
 from collections import Counter
 
 import pytest
 
 from benchmarks.busy_host import busy
-from pyminuteman import Destination, ServiceKey
-from pyminuteman.addresses import address_family, format_endpoint
 from pyminuteman.doctor.limits import check_buckets
-from pyminuteman.host import netlink, nfnetlink
-from pyminuteman.host.conntrack import open_netfilter
 from pyminuteman.host.findings import Severity
-from pyminuteman.host.tracked_connections import TrackingBackend
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, LONG_HOLD, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.busy_host import (
+    BOTH,
+    ENTRIES,
+    check_conntrack_listing,
+    check_drain,
+    check_failover,
+    connect,
+    entries,
+    first_row,
+    forget,
+    is_watched,
+    reset,
+    server_of,
+    two_backends,
+)
 from tests.support.containment import require_own_modules
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
-ENTRIES = 100_000
-BOTH = [f"n{FIRST}", f"n{SECOND}"]
 STARTER = ("-c", f"{LONG_HOLD}; from pyminuteman.testing import warm_starter; warm_starter.main()")
 
 
@@ -49,55 +53,10 @@ def stack():
         yield entered
 
 
-def two_backends(host, version=4):
-    """Return the port of a new VIP, and its first server."""
-    port = host.new_port()
-    first, _ = (host.serve(node, version, port) for node in (FIRST, SECOND))
-    host.claim(version, port, (FIRST, SECOND))
-    until(lambda: host.who(version, port) == BOTH)
-    return port, first
-
-
-def connect(host, stack, node, version, port):
-    client = stack.enter_context(host.socket(node, version))
-    client.connect((VIPS[version], port))
-    return client
-
-
-def server_of(client):
-    client.sendall(b"who")
-    return client.recv(99).decode()
-
-
-def first_row(host, version, port):
-    key = ServiceKey.tcp(VIPS[version], port)
-    with host.cluster.table(HOST) as table:
-        return next(iter(table.statistics(key)[key].destinations.items()))
-
-
 @pytest.mark.iptables
 @pytest.mark.parametrize("version", VIPS)
 def test_a_failover_resets_all_clients_of_the_old_primary_and_no_others(host, stack, version):
-    other_port, _ = two_backends(host, version)
-    port, role_port = host.new_port(), host.new_port()
-    for node in (FIRST, SECOND):
-        host.serve(node, version, port)
-    role = host.serve(FIRST, version, role_port)
-    check = f'check = {{ kind = "tcp", port = {role_port}, interval = "500ms", timeout = "3s" }}'
-    host.claim(version, port, (FIRST, SECOND), f'{check}\nwhen_all_fail = "refuse"\ncut_connections = true')
-    # IPVS does not wait for the packet filter. So with iptables, a new VIP opens to the host's own clients before any others.
-    until(lambda: host.who(version, port, (HOST, CONTAINER)) == BOTH[:1] * 2)
-    waiting = [connect(host, stack, node, version, port) for node in (HOST, CONTAINER, OUTSIDE) * 10]
-    others = [connect(host, stack, HOST, version, other_port) for _ in BOTH]
-
-    role.close()
-    host.serve(SECOND, version, role_port)
-    for client in waiting:
-        with pytest.raises(ConnectionResetError):
-            client.recv(99)
-    until(lambda: host.who(version, port) == BOTH[1:] * 2)
-    assert sorted(map(server_of, others)) == BOTH
-    assert "no reset" not in host.cluster.log(HOST)
+    check_failover(host, stack, version)
 
 
 def test_no_connection_fails_when_a_backend_is_killed(host):
@@ -127,63 +86,10 @@ def test_a_frozen_backend_is_passed_over(host, stack):
     until(is_passed_over, lambda: str(Counter(outcomes)))
 
 
-def reset(client):
-    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    client.close()
-
-
-def send_checks(host, version, port):
-    """Like HAProxy's: a reset takes the place of the handshake's last packet. Each backend gets one from each place."""
-    for node in (HOST, CONTAINER, OUTSIDE) * 2:
-        with host.socket(node, version) as check:
-            check.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-            check.connect((VIPS[version], port))
-            reset(check)
-
-
-def entries(host, version, port):
-    """What conntrack has of the first backend."""
-    ends = nfnetlink.pack_ends((VIPS[version], port), (host.address(FIRST, version), port))
-    request = nfnetlink.list_connections(address_family(VIPS[version]), [ends], by_server=False)
-    with open_netfilter(host.cluster.netns(HOST)) as netfilter:
-        listed = map(nfnetlink.tcp_entry_of, netlink.ask(netfilter, request))
-    return [entry for entry in listed if entry.flow.server == (host.address(FIRST, version), port)]
-
-
-def forget(host, version, port, client):
-    """Delete a client's entry, as a flush does."""
-    (flow,) = (entry.flow for entry in entries(host, version, port) if entry.flow.client == client.getsockname()[:2])
-    with open_netfilter(host.cluster.netns(HOST)) as netfilter:
-        netlink.ask(netfilter, nfnetlink.delete_flow(flow))
-
-
-def is_watched(host, port):
-    listings = "nft list table inet minuteman_retry; for kind in nft legacy; do iptables-$kind-save; ip6tables-$kind-save; done"
-    return re.search(rf"(\.|--ctorigdstport) {port}\b", host.run(HOST, "sh", "-c", f"{listings}; true"))
-
-
 @pytest.mark.iptables
 @pytest.mark.parametrize("version", VIPS)
 def test_a_drain_waits_for_a_client_but_not_for_a_balancers_checks(host, stack, version):
-    port, _ = two_backends(host, version)
-    until(lambda: is_watched(host, port))
-    clients = {server_of(client): client for client in (connect(host, stack, OUTSIDE, version, port) for _ in BOTH)}
-    client, backend = clients[BOTH[0]], format_endpoint(host.address(FIRST, version), port)
-    send_checks(host, version, port)
-    host.cluster.post(HOST, "/v1/drain", {"backend": backend})
-
-    def wait(seconds):
-        words = ["drain", "backend", backend, "--wait", seconds, "--socket", host.cluster.socket(HOST)]
-        return subprocess.run([sys.executable, "-m", "pyminuteman", *words], check=False, timeout=PATIENCE_SECONDS).returncode
-
-    assert wait("3s") != 0
-    assert server_of(client) == BOTH[0]
-    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)  # a delayed ACK would bring the entry back
-    forget(host, version, port, client)
-    assert wait("7s") != 0  # by its end, conntrack alone would have forgotten the checks too
-    reset(client)
-    assert wait("30s") == 0
-    assert first_row(host, version, port)[1].connections.active, "IPVS still counts the checks"
+    check_drain(host, stack, version)
 
 
 def test_no_other_reset_connection_passes_for_a_check(host, stack):
@@ -213,22 +119,7 @@ def test_no_other_reset_connection_passes_for_a_check(host, stack):
 
 @pytest.mark.parametrize("nodes", [(FIRST,), (FIRST, SECOND)], ids=["one", "two"])
 def test_conntrack_is_asked_in_another_namespace_and_for_both_families_at_once(host, stack, nodes):
-    rows = {}
-    for version in VIPS:
-        port, _ = two_backends(host, version)
-        for _ in range(4):
-            server_of(connect(host, stack, CONTAINER, version, port))
-        for node in nodes:
-            key, row = ServiceKey.tcp(VIPS[version], port), Destination(host.address(node, version), port)
-            rows[key.packed, row.key] = key, row
-    with TrackingBackend(host.cluster.netns(HOST)) as backend:
-        found = backend.tracked_connections(rows)
-        first = backend.tracked_connections(rows, lambda _row, _connection: True)
-    for row in rows:
-        assert len(first[row].open) == 1, "one connection shows that a destination is in use"
-        assert [connection.state for connection in found[row].open] == ["ESTABLISHED"] * 2
-        assert found[row].ended
-        assert found[row].is_complete()
+    check_conntrack_listing(host, stack, nodes)
 
 
 def test_doctor_advises_more_buckets(host):

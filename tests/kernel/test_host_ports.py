@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,9 +18,9 @@ from pyminuteman.host.findings import Severity
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.sysctls import read_sysctl, write_sysctl
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.support.balanced_host import CONTAINER, FIRST, HOST, LONG_HOLD, OUTSIDE, REFUSED, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.balanced_host import CONTAINER, FIRST, HOST, LONG_HOLD, OUTSIDE, REFUSED, SECOND, SIZE, VIPS
+from tests.support.host_with_ports import HostWithPorts, talk
 from tests.support.lan import place
-from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
@@ -30,88 +29,8 @@ WEB = f"tcp://{VIPS[4]}:7000"
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
 
 
-class Site(BalancedHost):
-    def write(self, ports: dict[str, str]) -> None:
-        path = self.cluster.directory(HOST) / "config.toml"
-        rows = "".join(f'"{at}" = "{vip}"\n' for at, vip in ports.items())
-        path.write_text(path.read_text().partition("[host.ports]")[0] + f"[host.ports]\n{rows}")
-
-    def reload(self, ports: dict[str, str]) -> None:
-        self.write(ports)
-        self.cluster.post(HOST, "/v1/reload")
-
-    def open(self, vip: str, version: int = 4) -> tuple[str, int]:
-        """Replace all ports by a new one, and wait until the packet filter has it."""
-        at = self.address(HOST, version), self.new_port()
-        self.reload({place(*at): vip})
-        self.wait(lambda: self.is_listed(at))
-        return at
-
-    def is_listed(self, at: tuple[str, int]) -> bool:
-        if os.access("/usr/sbin/nft", os.X_OK):
-            return f" . {at[1]}" in self.run(HOST, "nft", "list", "table", "inet", "minuteman")
-        return f" {at[1]} " in self.run(HOST, "ip6tables-save" if ":" in at[0] else "iptables-save")
-
-    def retries(self, at: tuple[str, int]) -> bool:
-        """Whether the rules of the second chance have the port."""
-        if os.access("/usr/sbin/nft", os.X_OK):
-            parts = self.run(HOST, "nft", "list", "ruleset").split("\ntable ")
-        else:
-            parts = self.run(HOST, "ip6tables-save" if ":" in at[0] else "iptables-save").splitlines()
-        return any("retry" in part.lower() and f" {at[1]}" in part for part in parts)
-
-    def wait(self, condition: Callable[[], object]) -> None:
-        until(condition, lambda: self.cluster.log(HOST)[-3000:])
-
-    def wait_gone(self, at: tuple[str, int]) -> None:
-        with self.cluster.table(HOST) as table:
-            self.wait(lambda: at not in {(service.key.address, service.key.port) for service in table.snapshot()})
-        self.wait(lambda: not self.is_listed(at))
-
-    def connect(self, at: tuple[str, int], node: int = OUTSIDE) -> socket.socket:
-        client = self._stack.enter_context(self.socket(node, 6 if ":" in at[0] else 4))
-        client.connect(at)
-        return client
-
-    def answers(self, at: tuple[str, int], node: int = OUTSIDE) -> set[str]:
-        names = set()
-        for _ in range(4):
-            try:
-                with self.connect(at, node) as client:
-                    names.add(talk(client))
-            except OSError as error:
-                names.add(type(error).__name__)
-        return names
-
-    def problems(self) -> str:
-        return str(self.cluster.ask(HOST, "/v1/status")["problems"])
-
-    def minuteman(self, *words: str) -> subprocess.CompletedProcess[str]:
-        command = self.cluster.namespaces.command_inside(HOST, [sys.executable, "-m", "pyminuteman", *words])
-        environment = os.environ | {"MINUTEMAN_SOCKET": str(self.cluster.socket(HOST))}
-        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_SECONDS, env=environment)
-
-    def start(self) -> None:
-        self.cluster.start([HOST])
-        self.cluster.wait_until(lambda: self.cluster.ask(HOST, "/v1/backends")["vips"], "it has its VIPs", PATIENCE_SECONDS)
-
-    @contextlib.contextmanager
-    def stopped(self, number: int = signal.SIGTERM) -> Iterator[None]:
-        self.cluster.signal(HOST, number)
-        self.cluster.wait_ended(HOST, PATIENCE_SECONDS)
-        try:
-            yield
-        finally:
-            self.start()
-
-
-def talk(client: socket.socket) -> str:
-    client.sendall(b"who")
-    return client.recv(99).decode()
-
-
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory, packet_filter: str) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory, packet_filter: str) -> Iterator[HostWithPorts]:
     # Without checks, nothing but the second chance can keep a client away from a bad backend.
     settings = {"health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16", "ipvs.drain_seconds": "1"}
     settings["host.drain_ports"] = "true"
@@ -120,7 +39,7 @@ def site(tmp_path_factory: pytest.TempPathFactory, packet_filter: str) -> Iterat
         DaemonCluster(SIZE, tmp_path_factory.mktemp(packet_filter), settings=settings, ipv6=True, starter=starter) as cluster,
         contextlib.ExitStack() as stack,
     ):
-        made = Site(cluster, stack)
+        made = HostWithPorts(cluster, stack)
         made.run(HOST, "iptables", "-N", "DOCKER-USER")
         for node in FIRST, SECOND:
             made.serve(node, 4, 7000)
@@ -131,7 +50,7 @@ def site(tmp_path_factory: pytest.TempPathFactory, packet_filter: str) -> Iterat
 
 @versions
 @pytest.mark.iptables
-def test_all_clients_reach_the_backends_and_pass_over_a_dead_one(site: Site, version: int) -> None:
+def test_all_clients_reach_the_backends_and_pass_over_a_dead_one(site: HostWithPorts, version: int) -> None:
     port = site.new_port()
     dying, _, _ = (site.serve(node, version, port) for node in (FIRST, SECOND, HOST))
     site.claim(version, port, (FIRST, SECOND))
@@ -149,7 +68,7 @@ def test_all_clients_reach_the_backends_and_pass_over_a_dead_one(site: Site, ver
 
 @versions
 @pytest.mark.iptables
-def test_a_datagram_is_answered_from_the_port(site: Site, version: int) -> None:
+def test_a_datagram_is_answered_from_the_port(site: HostWithPorts, version: int) -> None:
     port = site.new_port()
     with site.socket(FIRST, version, socket.SOCK_DGRAM) as server, site.socket(OUTSIDE, version, socket.SOCK_DGRAM) as client:
         server.bind((site.address(FIRST, version), port))
@@ -170,7 +89,7 @@ def test_a_datagram_is_answered_from_the_port(site: Site, version: int) -> None:
 
 
 @pytest.mark.iptables
-def test_a_reload_closes_the_port_and_leaves_nothing(site: Site) -> None:
+def test_a_reload_closes_the_port_and_leaves_nothing(site: HostWithPorts) -> None:
     at = site.open(WEB)
     site.wait(lambda: at[0] in site.run(HOST, "iptables", "-w", "-S", "DOCKER-USER"))
     with site.connect(at) as held:
@@ -185,7 +104,7 @@ def test_a_reload_closes_the_port_and_leaves_nothing(site: Site) -> None:
 
 
 @pytest.mark.iptables
-def test_a_restart_keeps_a_port_and_closes_those_that_were_removed_or_taken_meanwhile(site: Site) -> None:
+def test_a_restart_keeps_a_port_and_closes_those_that_were_removed_or_taken_meanwhile(site: HostWithPorts) -> None:
     kept, taken = ((site.address(HOST, 4), site.new_port()) for _ in range(2))
     removed = "192.0.2.7", site.new_port()
     site.reload({place(*at): WEB for at in (kept, taken, removed)})
@@ -211,7 +130,7 @@ def test_a_restart_keeps_a_port_and_closes_those_that_were_removed_or_taken_mean
     assert site.answers(taken) == BOTH
 
 
-def test_the_port_of_another_machine_is_not_taken_even_if_any_address_can_be_bound(site: Site) -> None:
+def test_the_port_of_another_machine_is_not_taken_even_if_any_address_can_be_bound(site: HostWithPorts) -> None:
     at = site.address(OUTSIDE, 4), site.new_port()
     site.serve(OUTSIDE, 4, at[1])
     with site.cluster.namespaces.inside(HOST):
@@ -224,7 +143,7 @@ def test_the_port_of_another_machine_is_not_taken_even_if_any_address_can_be_bou
             write_sysctl("net.ipv4.ip_nonlocal_bind", "0")
 
 
-def test_a_lost_address_is_reported_and_its_port_works_as_soon_as_it_is_back(site: Site) -> None:
+def test_a_lost_address_is_reported_and_its_port_works_as_soon_as_it_is_back(site: HostWithPorts) -> None:
     at = "192.0.2.8", site.new_port()
     site.run(HOST, "ip", "address", "add", at[0], "dev", "eth0")
     site.reload({place(*at): WEB})
@@ -236,7 +155,7 @@ def test_a_lost_address_is_reported_and_its_port_works_as_soon_as_it_is_back(sit
     site.wait(lambda: "no longer has" not in site.problems())
 
 
-def test_only_a_listed_backend_gets_a_port_that_is_open(site: Site) -> None:
+def test_only_a_listed_backend_gets_a_port_that_is_open(site: HostWithPorts) -> None:
     at = site.open(WEB)
     with pytest.raises(OSError, match="in use"):
         site.serve(HOST, 4, at[1], "0.0.0.0")  # noqa: S104 - as most servers do
@@ -246,7 +165,7 @@ def test_only_a_listed_backend_gets_a_port_that_is_open(site: Site) -> None:
     site.wait(lambda: site.answers(at) == {f"n{HOST}"})
 
 
-def test_a_missing_vip_and_a_routed_one_are_reported(site: Site) -> None:
+def test_a_missing_vip_and_a_routed_one_are_reported(site: HostWithPorts) -> None:
     port = site.new_port()
     site.claim(4, port, (FIRST,), 'forward = "route"')
     site.reload({"6000": "udp://wbe@docker:80", "6001": f"tcp://{VIPS[4]}:{port}", "6002": "tcp://11.0.0.11:7000"})
@@ -259,7 +178,7 @@ def test_a_missing_vip_and_a_routed_one_are_reported(site: Site) -> None:
             talk(client)
 
 
-def test_forwarding_stays_off_and_is_reported(site: Site) -> None:
+def test_forwarding_stays_off_and_is_reported(site: HostWithPorts) -> None:
     settings = HostSettings(ports=(("80", WEB),))
     with site.cluster.namespaces.inside(HOST):
         write_sysctl("net.ipv4.ip_forward", "0")
@@ -276,7 +195,7 @@ def test_forwarding_stays_off_and_is_reported(site: Site) -> None:
     site.wait(lambda: "host.ports" not in site.problems())
 
 
-def test_operators_see_the_port_and_a_drain_waits_for_its_connections(site: Site) -> None:
+def test_operators_see_the_port_and_a_drain_waits_for_its_connections(site: HostWithPorts) -> None:
     at = site.open(WEB)
     assert f"{VIPS[4]},{place(*at)}" in site.minuteman("vips", "list").stdout
     traced = site.minuteman("trace", place(*at))
@@ -302,7 +221,7 @@ def test_operators_see_the_port_and_a_drain_waits_for_its_connections(site: Site
 
 @pytest.mark.parametrize(("version", "scheduler"), [(4, "dh"), (6, "rr")])
 @pytest.mark.iptables
-def test_a_drained_port_refuses_at_once_and_keeps_its_connections(site: Site, version: int, scheduler: str) -> None:
+def test_a_drained_port_refuses_at_once_and_keeps_its_connections(site: HostWithPorts, version: int, scheduler: str) -> None:
     port = site.new_port()
     site.serve(FIRST, version, port)
     site.claim(version, port, (FIRST,), f'scheduler = "{scheduler}"')
@@ -330,7 +249,7 @@ def test_a_drained_port_refuses_at_once_and_keeps_its_connections(site: Site, ve
     site.wait(lambda: site.answers(at) == {f"n{FIRST}"})
 
 
-def test_leaving_gives_the_port_back_even_if_a_client_stays(site: Site) -> None:
+def test_leaving_gives_the_port_back_even_if_a_client_stays(site: HostWithPorts) -> None:
     port = site.new_port()
     site.serve(FIRST, 4, port)
     site.claim(4, port, (FIRST,), 'drain = "10m"')
@@ -344,7 +263,7 @@ def test_leaving_gives_the_port_back_even_if_a_client_stays(site: Site) -> None:
         assert site.answers((VIPS[4], 7000), HOST) == BOTH
 
 
-def test_undoing_the_set_up_gives_the_port_of_a_stopped_daemon_back(site: Site) -> None:
+def test_undoing_the_set_up_gives_the_port_of_a_stopped_daemon_back(site: HostWithPorts) -> None:
     at = site.open(WEB)
     with site.stopped():
         undone = site.minuteman("doctor", "--undo", "--config", str(site.cluster.directory(HOST) / "config.toml"))
@@ -353,7 +272,7 @@ def test_undoing_the_set_up_gives_the_port_of_a_stopped_daemon_back(site: Site) 
         assert site.answers(at) == {f"n{HOST}"}
 
 
-def test_a_program_opens_a_port(site: Site, tmp_path: Path) -> None:
+def test_a_program_opens_a_port(site: HostWithPorts, tmp_path: Path) -> None:
     program = f"""
 import trio
 from pyminuteman import VIP, Backend, open_node

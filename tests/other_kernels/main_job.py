@@ -19,12 +19,11 @@ from pyminuteman import Destination, Service
 from pyminuteman.membership import Key, save_key_file
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.network_namespace import fresh_network_namespace
-from tests.kernel import test_busy_host as busy_host
-from tests.kernel import test_ipvsadm_parity as parity
-from tests.kernel.test_busy_host import BOTH, two_backends
-from tests.kernel.test_host_ports import Site
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, REFUSED, SECOND, SIZE, VIPS
+from tests.support.busy_host import BOTH, ENTRIES, check_conntrack_listing, check_drain, check_failover, two_backends
 from tests.support.documents import blocks
+from tests.support.host_with_ports import HostWithPorts
+from tests.support.ipvs import ipvsadm_parity as parity
 from tests.support.kernel import ipvsadm
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -64,7 +63,7 @@ def host(tmp_path_factory, key_file):
     ):
         for node in HOST, PEER:
             configure(cluster, node, key_file)
-        host = Site(cluster, stack)
+        host = HostWithPorts(cluster, stack)
         cluster.start([HOST])
         two_backends(host)
         yield host
@@ -106,8 +105,9 @@ class TestTable:
         fresh_network_namespace()
 
     def test_every_feature_agrees_with_ipvsadm(self):
-        parity.test_a_table_with_every_feature_is_written_as_ipvsadm_writes_it()
-        parity.test_ipvsadm_makes_the_same_table_of_every_feature()
+        with parity.table_with(parity.everything_ipvsadm_has()) as table:
+            assert table.export() == ipvsadm("-Sn")
+        parity.check_both_ways(parity.sayable(parity.everything_ipvsadm_has()))
 
     def test_a_table_that_needs_many_datagrams_agrees_with_ipvsadm(self):
         rows = [Destination("10.1.0.1", port) for port in range(1, 1001)]
@@ -208,7 +208,7 @@ class TestDaemon:
 
 @pytest.fixture(scope="module")
 def full_tables(host):
-    with busy(host.cluster, HOST, busy_host.ENTRIES):
+    with busy(host.cluster, HOST, ENTRIES):
         yield
 
 
@@ -216,15 +216,15 @@ def full_tables(host):
 class TestBusyHost:
     @versions
     def test_a_failover_resets_the_old_backends_clients_and_no_others(self, host, stack, version):
-        busy_host.test_a_failover_resets_all_clients_of_the_old_primary_and_no_others(host, stack, version)
+        check_failover(host, stack, version)
 
     @pytest.mark.parametrize("nodes", [(FIRST,), (FIRST, SECOND)], ids=["one", "two"])
     def test_conntrack_lists_the_connections_of_backends(self, host, stack, nodes):
         """The daemon falls back on the list of IPVS, which could hide a filter that this kernel misreads."""
-        busy_host.test_conntrack_is_asked_in_another_namespace_and_for_both_families_at_once(host, stack, nodes)
+        check_conntrack_listing(host, stack, nodes)
 
     def test_a_drain_waits_for_a_client_but_not_for_checks(self, host, stack):
-        busy_host.test_a_drain_waits_for_a_client_but_not_for_a_balancers_checks(host, stack, 4)
+        check_drain(host, stack, 4)
 
 
 def test_a_second_daemon_learns_a_vip_which_outlasts_it(host):
