@@ -48,6 +48,8 @@ class Resets:
         self._is_complete = True
         self._waiting: list[Connection] = []
         self._in_progress = 0
+        self._services: frozenset[ServiceKey] = frozenset()
+        """Those whose clients may not have had their first round. The cuts of one service can fall into several syncs."""
         self._wake = trio.Event()
         self._first_round = trio.Event()
         """Set when the connections of the last :meth:`send` have had their first round."""
@@ -58,7 +60,7 @@ class Resets:
         self._is_complete &= is_complete
 
     def send(self) -> frozenset[ServiceKey]:
-        """Reset the noted connections soon, now that they are cut. Return their services."""
+        """Reset the noted connections soon, now that they are cut. Return their services, and those of recent calls."""
         connections, self._noted = self._noted, []
         if not self._is_complete:
             self._is_complete = True
@@ -74,16 +76,16 @@ class Resets:
                 self._first_round = trio.Event()
             self._waiting += connections
             self._wake.set()
-        return frozenset(
-            ServiceKey.tcp(*endpoint)
-            for endpoint in {(connection.virtual, connection.virtual_port) for connection in connections}
-        )
+        endpoints = {(connection.virtual, connection.virtual_port) for connection in connections}
+        self._services |= {ServiceKey.tcp(*endpoint) for endpoint in endpoints}
+        return self._services
 
     async def wait_for_first_round(self) -> None:
         """Wait until the clients of the last :meth:`send` have had time to answer. That usually takes a quarter of a second."""
         with trio.move_on_after(_FIRST_ROUND_MAX_SECONDS):
             await self._first_round.wait()
             await trio.sleep(_ANSWER_SECONDS)
+        self._services = frozenset()
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -106,6 +108,8 @@ class Resets:
                 await self._round(connections)  # an error is no news now: the address of a removed VIP has gone
         finally:
             self._in_progress -= len(connections)
+            if not self._in_progress and not self._waiting:
+                self._services = frozenset()
 
     async def _round(self, connections: Sequence[Connection]) -> str:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 import pytest
 import trio
@@ -54,3 +55,18 @@ def test_an_incomplete_search_is_reported_once() -> None:
     sender.note([], is_complete=False)
     assert sender.send() == sender.send() == frozenset()
     assert len(told) == 1
+
+
+@on_virtual_clock
+async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That sync may withdraw the address from which they are sent."""
+    monkeypatch.setattr(resets, "_knock", lambda _: "")
+    sender = resets.Resets(pytest.fail)
+    async with running(sender.run):
+        for wait in (sender.wait_for_first_round, partial(trio.sleep, 10)):
+            sender.note([CUT], is_complete=True)
+            sender.send()
+            await trio.sleep(0.05)
+            assert sender.send() == {ServiceKey.tcp("11.0.0.1", 80)}
+            await wait()
+            assert not sender.send()
