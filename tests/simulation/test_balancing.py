@@ -54,7 +54,11 @@ def test_live_backends_are_kept_and_dead_ones_removed() -> None:
         assert sum(bool(outcome.judged[judged]) for outcome in outcomes) > share * SEEDS, judged
 
 
-@pytest.mark.parametrize("seed", [504, 599], ids=["two hosts return together", "a node restarts after two hosts died"])
+@pytest.mark.parametrize(
+    "seed",
+    [504, 560, 599],
+    ids=["two hosts return together", "a host takes a failing check over", "a node restarts after two hosts died"],
+)
 def test_a_seed_that_has_failed_passes(seed: int) -> None:
     assert not run_seed(seed).findings
 

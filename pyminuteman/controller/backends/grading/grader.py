@@ -76,7 +76,7 @@ class Grader:
         hosts = self._hosts = self._host_states.decide(known, previous.hosts, now)
         self._draft.decision = replace(previous, known=known, hosts=hosts)
         self._doubt_backends_on(hosts.returned, now)
-        yield from self._follow_reports()
+        yield from self._follow_reports(now)
         yield from self._follow_checks(previous, now)
         self._replicas = roles.possible_replicas(known.of_vips, self._table)
         yield from self._watch(previous, now)
@@ -149,13 +149,27 @@ class Grader:
                 if not self._table.takes_connections(vip.key, backend.key):
                     self._draft.doubt(vip, backend, now)
 
-    def _follow_reports(self) -> Pieces[None]:
-        self._reports = {}
+    def _follow_reports(self, now: float) -> Pieces[None]:
+        before, self._reports = self._reports, {}
         for (only, key), check in self._known.reports.items():
             yield
             for vip in self._table.vips_with(key):
                 if only in {None, vip} and (vip, key) not in self._known.of_vips:
                     self._reports[vip, key] = check
+        for vip, key in before:
+            yield
+            # A report also ends when the backend's own host takes the check over, and that host has no result yet.
+            if (vip, key) not in self._reports and self._is_out_unprobed(vip, key):
+                self._draft.doubt(self._table.vips[vip], self._table.backend(vip, key), now)
+
+    def _is_out_unprobed(self, vip: VIPKey, key: BackendKey) -> bool:
+        """Whether a backend is out for a report that this host was about to test."""
+        probes = self._probes.backends.get(key)
+        if probes is None or probes.reported is None:
+            return False
+        if probes.streak > 0:
+            return False
+        return vip in self._table.vips_with(key) and not self._table.takes_connections(vip, key)
 
     def _follow_checks(self, previous: Decision, now: float) -> Pieces[None]:
         """Ask the rule which failures of this node's default checks are proof, and have the others probed."""

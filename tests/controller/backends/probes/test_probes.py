@@ -384,6 +384,17 @@ def test_a_report_takes_a_backend_out_until_the_same_check_has_passed_from_here(
     assert host.out() == {}, "the reporter has seen it return, so the back-off ends"
 
 
+@pytest.mark.parametrize(("answer", "out"), [(PASSED, set()), (REFUSED, {1})])
+def test_a_backend_whose_report_ends_before_the_first_probe_must_pass_one(answer, out) -> None:
+    host = Host(web())
+    host.answers[key(1)] = answer
+    host.knows(reports={(None, key(1)): ""})
+    host.knows(reports={})
+    assert host.out().keys() == {1}
+    host.run(0.01)
+    assert host.out().keys() == out
+
+
 def test_the_report_of_a_command_stands_and_also_concerns_udp_at_that_port() -> None:
     dns, other = VIPKey.udp("11.0.0.1", 80), VIPKey.tcp("11.0.0.2", 80)
     host = Host(web(), web(at=dns), web(at=other))
