@@ -23,6 +23,12 @@ from tests.support.waiting import until_async
 __all__ = ["consul", "steady_clock"]
 
 
+async def after_the_first_audit(consul: ConsulDouble, requests: int = 2) -> int:
+    """The number of requests so far. The audit sends its own beside the first queries, and on a busy host after them."""
+    await until_async(lambda: sum("node-meta" in query for _, query in consul.requests) == requests)
+    return len(consul.requests)
+
+
 @pytest.mark.trio
 async def test_services_that_claim_vips_are_found_and_followed(consul: ConsulDouble) -> None:
     first = consul.register("web", "10.0.0.1", tags=(TAG,), weights=(10, 1))
@@ -92,7 +98,7 @@ async def test_mapped_services_need_neither_tags_nor_the_catalog(consul: ConsulD
 async def test_queries_block_and_quiet_costs_nothing(consul: ConsulDouble) -> None:
     consul.register("web", "10.0.0.1", tags=(TAG,))
     async with settled(consul, source_of(consul), 2):
-        asked = len(consul.requests)
+        asked = await after_the_first_audit(consul)
         with trio.move_on_after(0.3):
             await until_async(lambda: len(consul.requests) > asked)
         assert len(consul.requests) == asked
@@ -150,7 +156,7 @@ async def test_one_change_arrives_at_once_and_churn_is_rate_limited(steady_clock
     async with source.states() as states:
         await following(states)
         await until_async(lambda: consul.waiting == 1, "a query without a pause, which lasts 45 s or more", seconds=40)
-        asked = len(consul.requests)
+        asked = await after_the_first_audit(consul)
         for _ in range(50):
             consul.stir()
             await trio.sleep(0.01)
@@ -200,7 +206,7 @@ async def test_without_an_index_consul_is_polled_slowly(steady_clock: SteadyCloc
     source = source_of(consul)
     async with source.states() as states:
         await following(states)
-        begun = len(consul.requests)
+        begun = await after_the_first_audit(consul, requests=1)  # an answer without an index ends it
         with trio.move_on_after(0.7):
             await until_async(lambda: len(consul.requests) > begun + 2)
         assert len(consul.requests) <= begun + 2
