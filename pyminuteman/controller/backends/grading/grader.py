@@ -40,6 +40,8 @@ _COMPARED_MAX: Final = 8
 """So many siblings show whether a VIP is overloaded."""
 _DAEMON_CHECKS_SECONDS: Final = 15.0
 """By this long after its return, a daemon has checked its own backends, and reported them."""
+_ENDED_REPORT_SECONDS: Final = 1.0
+"""A probe and its repeat take less. But a host that cannot send them never has a result."""
 _EJECTIONS: Final = frozenset({Trouble.OVERLOADED, Trouble.SILENT, Trouble.EJECTED})
 
 
@@ -63,6 +65,8 @@ class Grader:
         self._in_trouble: set[VIPKey] = set()
         """The VIPs in which more than a suspected host spoke against a backend at the last decision."""
         self._reports: dict[Pair, str | None] = {}
+        self._ended_reports: dict[Pair, float] = {}
+        """Those of ``_reports`` that only wait for this host's first probe, and until when."""
         self._replicas: set[Pair] = set()
         self._timing_out: set[BackendKey] = set()
         """The backends whose default check fails in a way that overload can explain too."""
@@ -156,18 +160,28 @@ class Grader:
             for vip in self._table.vips_with(key):
                 if only in {None, vip} and (vip, key) not in self._known.of_vips:
                     self._reports[vip, key] = check
-        for vip, key in before:
+        # A report also ends when the backend's own host takes the check over, and that host has no result yet.
+        ended, self._ended_reports = self._ended_reports, {}
+        for pair in before:
             yield
-            # A report also ends when the backend's own host takes the check over, and that host has no result yet.
-            if (vip, key) not in self._reports and self._is_out_unprobed(vip, key):
-                self._draft.doubt(self._table.vips[vip], self._table.backend(vip, key), now)
+            until = ended.get(pair, now + _ENDED_REPORT_SECONDS)
+            if now < until and self._has_ended_untested(pair):
+                self._ended_reports[pair] = until
+                self._reports[pair] = ""  # a plain probe, because the check may answer only the backend's own host
+                self._probes.ask(pair[1], now)
+                self._again_at = min(self._again_at, until)
 
-    def _is_out_unprobed(self, vip: VIPKey, key: BackendKey) -> bool:
-        """Whether a backend is out for a report that this host was about to test."""
+    def _has_ended_untested(self, pair: Pair) -> bool:
+        """Whether a backend is out for a report that has ended before this host's first probe had a result."""
+        vip, key = pair
+        if pair in self._reports or pair in self._known.of_vips:
+            return False
         probes = self._probes.backends.get(key)
         if probes is None or probes.reported is None:
             return False
         if probes.streak > 0:
+            return False
+        if vip.protocol is not Protocol.TCP:
             return False
         return vip in self._table.vips_with(key) and not self._table.takes_connections(vip, key)
 

@@ -384,15 +384,56 @@ def test_a_report_takes_a_backend_out_until_the_same_check_has_passed_from_here(
     assert host.out() == {}, "the reporter has seen it return, so the back-off ends"
 
 
-@pytest.mark.parametrize(("answer", "out"), [(PASSED, set()), (REFUSED, {1})])
-def test_a_backend_whose_report_ends_before_the_first_probe_must_pass_one(answer, out) -> None:
+def after_a_short_report(answers: dict, check: str | None = "") -> Host:
     host = Host(web())
-    host.answers[key(1)] = answer
-    host.knows(reports={(None, key(1)): ""})
+    host.answers |= answers
+    host.knows(reports={(None, key(1)): check})
     host.knows(reports={})
+    return host
+
+
+@pytest.mark.parametrize(("answer", "out"), [(PASSED, set()), (REFUSED, {1})])
+def test_a_report_that_ends_before_the_first_probe_waits_for_its_result(answer, out) -> None:
+    host = after_a_short_report({key(1): answer})
     assert host.out().keys() == {1}
     host.run(0.01)
     assert host.out().keys() == out
+
+
+def test_an_ended_report_keeps_no_backend_out_whose_check_refuses_other_hosts() -> None:
+    host = after_a_short_report({"/health": FAILED}, "/health")
+    host.run(0.01)
+    assert host.out() == {}
+    assert [probe.path for _, probe in host.probed] == [""]
+
+
+def test_an_ended_report_keeps_no_backend_out_whose_firewall_drops_probes() -> None:
+    host = after_a_short_report({key(number): SILENT for number in (1, 2, 3, 4)}, "/health")
+    host.run(2)  # until its siblings have proved silent too
+    for _ in range(60):
+        assert host.out() == {}
+        host.run(1)
+
+
+def test_an_ended_report_waits_only_a_second_for_a_host_that_cannot_probe() -> None:
+    host = after_a_short_report({key(1): None})
+    host.run(0.9)
+    assert host.out().keys() == {1}
+    host.run(0.2)
+    assert host.out() == {}
+
+
+def test_an_ended_report_does_not_wait_if_this_host_could_not_repeat_the_check() -> None:
+    assert after_a_short_report({}, check=None).out() == {}
+
+
+def test_an_ended_report_does_not_wait_in_a_vip_for_udp() -> None:
+    dns = VIPKey.udp("11.0.0.1", 80)
+    host = Host(web(), web(at=dns))
+    host.knows(reports={(None, key(1)): ""})
+    assert host.out(dns).keys() == {1}
+    host.knows(reports={})
+    assert (host.out().keys(), host.out(dns)) == ({1}, {})
 
 
 def test_the_report_of_a_command_stands_and_also_concerns_udp_at_that_port() -> None:
