@@ -74,6 +74,15 @@ def test_a_deletion_ends_only_that_vip_and_only_until_the_other_node_is_back() -
     assert (node.weights(), tombstones(node)) == ({HERE: 1} | BOTH, {})
 
 
+def test_a_deletion_holds_when_the_survivor_gets_company_and_suspects_the_other_node() -> None:
+    node = survivor(mine={}, theirs=OLD)
+    define(node, web(HERE))
+    define(node)
+    for status in (MemberStatus.UNHEARD, MemberStatus.SUSPECT, DOWN):
+        node.members = members((record(2, THERE), status), (record(3, THIRD_HOST), ALIVE))
+        assert node.weights(after=0.5) == {}, status
+
+
 def test_a_node_that_is_merely_cut_off_ends_nothing() -> None:
     node = survivor(mine=claimed(Backend(HERE, 8080)), theirs=OLD)
     define(node, web(HERE))  # only the backend's host is new
