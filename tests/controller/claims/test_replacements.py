@@ -83,6 +83,15 @@ def test_a_deletion_holds_when_the_survivor_gets_company_and_suspects_the_other_
         assert node.weights(after=0.5) == {}, status
 
 
+def test_an_edit_ends_nothing_of_a_live_node_that_is_suspected() -> None:
+    node = survivor(mine={}, theirs=OLD, away_seconds=0)
+    for status in (ALIVE, MemberStatus.SUSPECT):
+        node.members = members((record(2, THERE), status), (record(3, THIRD_HOST), ALIVE))
+        node.look()
+    define(node, web(HERE))
+    assert (node.weights(after=15), tombstones(node)) == ({HERE: 1} | BOTH, {})
+
+
 def test_a_node_that_is_merely_cut_off_ends_nothing() -> None:
     node = survivor(mine=claimed(Backend(HERE, 8080)), theirs=OLD)
     define(node, web(HERE))  # only the backend's host is new
