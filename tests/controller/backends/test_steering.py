@@ -97,6 +97,15 @@ def test_a_new_backend_waits_for_the_default_check_only_if_it_has_no_second_chan
     assert host.weights() == {1: 1, 2: 1}
 
 
+@pytest.mark.parametrize(("nodes", "weight"), [([], 0), ([1], 0), ([1, 2], 1)])
+def test_a_routed_server_does_not_wait_if_nodes_would_send_its_clients_to_each_other(nodes, weight) -> None:
+    host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="syn")
+    host.checked({1: PASSES, 2: PASSES})
+    host.daemons = frozenset(backend(number).address for number in nodes)
+    host.claim(web(3, forward=ForwardingMethod.ROUTE))
+    assert host.weights() == {1: 1, 2: 1, 3: weight}
+
+
 def test_a_routed_vip_that_fails_closed_stays_open_while_all_its_servers_are_replaced() -> None:
     vip = web(1, forward=ForwardingMethod.ROUTE, when_all_fail="refuse")
     host = Watcher(vip, default="syn")

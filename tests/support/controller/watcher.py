@@ -28,15 +28,16 @@ def number_of(check) -> int:
 
 
 class Watcher(Host):
-    """``results`` has the result of each backend's check, by the backend's number."""
+    """``results`` has the result of each backend's check, by the backend's number. ``daemons`` has the nodes' addresses."""
 
     def __init__(self, *vips: VIP, default="syn", kernel=None, is_beside_clients=True) -> None:
         self.results, self.health, self.steering = {}, SourceHealthConfig(check=default), None
+        self.daemons = frozenset()
         self._found = {} if kernel is None else {ServiceKey.tcp("11.0.0.1", 80): {key(n): w for n, w in kernel.items()}}
         super().__init__(*vips, is_beside_clients=is_beside_clients)
 
     def claim(self, *vips: VIP) -> None:
-        self.steering = self.steering or Steering(self.states, guards=Guards)
+        self.steering = self.steering or Steering(self.states, guards=Guards, daemons=lambda: self.daemons)
         self.table.replace(map(Claim, vips))
         at_once(self.steering.follow([ListedVIPs("file", self.health, vips)], self.health))
         if self._found:
