@@ -61,6 +61,8 @@ def own_servers(lan: Lan, holder: int) -> Iterator[dict[Host, Greeter]]:
         try:
             own = [str(holder), lan.address("near")]
             lan.until(lambda: all(lan.greeting("near") == own for _ in range(6)), "the holder's own server gets all clients")
+            # A standby that lacks the new file would send a routed client on, and not to its own server.
+            lan.until(lambda: all(in_use(lan, node) == {lan.address(node)} for node in lan.nodes), "each node uses its own")
             yield servers
         finally:
             lan.say(REMOTE_BACKENDS)

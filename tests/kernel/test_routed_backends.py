@@ -177,6 +177,8 @@ def test_a_dead_udp_server_loses_its_flow_by_a_check(site: Site, forward: str) -
     for collector in collectors.values():
         site.close_later(collector.close)
     site.claim(4, port, BOTH, f'forward = "{forward}"\ncheck = "udp"', "udp")
+    # The first backend to pass twice gets all flows until the other has too. By the third check, both have.
+    until(lambda: all(collector.checks >= 3 for collector in collectors.values()), site.log)
     until(lambda: len(site.in_use(port)) == 2, site.log)
     with site.socket(OUTSIDE, 4, socket.SOCK_DGRAM) as sender:
 

@@ -120,6 +120,7 @@ class Collector(threading.Thread):
         super().__init__(daemon=True)
         self.received: set[bytes] = set()
         self.last_sender = ""
+        self.checks = 0
         self._answers, self._ends = answers, False
         self._socket = site.socket(node, version, socket.SOCK_DGRAM)
         self._socket.bind((address or site.address(node, version), port))
@@ -131,7 +132,8 @@ class Collector(threading.Thread):
             while not self._ends:
                 with contextlib.suppress(TimeoutError):
                     datagram, sender = self._socket.recvfrom(99)
-                    if not datagram:  # a check
+                    if not datagram:
+                        self.checks += 1
                         continue
                     self.last_sender = sender[0]
                     self.received.add(datagram)
