@@ -97,11 +97,12 @@ def test_a_new_backend_waits_for_the_default_check_only_if_it_has_no_second_chan
     assert host.weights() == {1: 1, 2: 1}
 
 
-@pytest.mark.parametrize(("nodes", "weight"), [([], 0), ([1], 0), ([1, 2], 1)])
-def test_a_routed_server_does_not_wait_if_nodes_would_send_its_clients_to_each_other(nodes, weight) -> None:
+@pytest.mark.parametrize(("on_nodes", "weight"), [([], 0), ([3], 0), ([1, 2], 0), ([1, 3], 1)])
+def test_a_routed_server_does_not_wait_if_nodes_would_send_its_clients_to_each_other(on_nodes, weight) -> None:
     host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="syn")
     host.checked({1: PASSES, 2: PASSES})
-    host.daemons = frozenset(backend(number).address for number in nodes)
+    host.daemons = frozenset(backend(number).address for number in on_nodes)
+    host.table.set_own_addresses(host.daemons & {backend(3).address} | {HERE})
     host.claim(web(3, forward=ForwardingMethod.ROUTE))
     assert host.weights() == {1: 1, 2: 1, 3: weight}
 
