@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 import socket
 import threading
@@ -23,6 +24,7 @@ DEADLINE_SECONDS = 0.9
 ANSWER_SECONDS = 10.0
 """The kernel makes a handshake at once, but the thread of a backend may have to wait for a processor."""
 IDLE = 9
+FIRST_CLIENT_PORT = 20000
 
 
 def asks(client: socket.socket) -> bool:
@@ -44,6 +46,7 @@ class Clients(threading.Thread):
         self.cluster, self.ended = cluster, threading.Event()
         self.answered: list[bool] = []
         self.requests: list[threading.Thread] = []
+        self.ports = itertools.count(FIRST_CLIENT_PORT)
 
     def run(self) -> None:
         while not self.ended.wait(PAUSE_SECONDS):
@@ -53,6 +56,8 @@ class Clients(threading.Thread):
     def open(self) -> socket.socket:
         with self.cluster.namespaces.inside(0):
             client = socket.socket()
+        # Linux may choose the port of a failed connection again, and the daemon would take that for a retry that succeeded.
+        client.bind(("", next(self.ports)))
         client.settimeout(DEADLINE_SECONDS)
         return client
 
