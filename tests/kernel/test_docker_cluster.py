@@ -41,6 +41,17 @@ pytestmark = needs(why_no_dockerd())
 GRACEFUL = "trap '' TERM; exec httpd -f -p 80 -h /www"
 """Goes on after its signal until the test kills it, like a server that finishes the requests that it has."""
 AT_ONCE = "trap exit TERM; httpd -f -p 80 -h /www & wait"
+WITHOUT_FORKS = r"""
+$SIG{PIPE} = "IGNORE";
+socket(LISTENER, 2, 1, 0) && bind(LISTENER, pack("S n x12", 2, 80)) && listen(LISTENER, 128) or die $!;
+while (1) {
+    accept(CLIENT, LISTENER) or next;
+    while (<CLIENT>) { last if $_ eq "\r\n" }
+    print CLIENT "HTTP/1.0 200 OK\r\n\r\n$ARGV[0]";
+    close CLIENT;
+}
+"""
+"""A web server in Perl, to be killed under load. httpd forks for each client, and a kill during a fork makes the guest panic."""
 OPTIONS = ("-p", "80", "--stop-timeout", "180")
 """A container that outlives its stop timeout gets connections again."""
 CLIENT = 1
@@ -279,8 +290,10 @@ def test_an_outside_client_reaches_containers_at_another_hosts_port_while_one_is
         with cluster.namespaces.inside(CLIENT):
             write_sysctl("net.ipv4.ip_forward", "1")
         cluster.start(range(2))
+        engine.add_image("perl", tmp_path / "image", {"perl": "bin/perl"})
+        options = "--label", "minuteman.vip=tcp://web:80", "--label", "minuteman.scheduler=rr", "-p", "80"
         for name in ("web1", "web2"):
-            engine.run(name, {"minuteman.vip": "tcp://web:80", "minuteman.scheduler": "rr"}, "-p", "80")
+            engine.docker("run", "-d", "--name", name, *options, "perl", "/bin/perl", "-e", WITHOUT_FORKS, name)
 
         def connect() -> socket.socket:
             with cluster.namespaces.inside(2):
