@@ -58,10 +58,12 @@ LONG = {
     "the tools that test and measure": ("benchmarks/", "soak/", "testing/"),
 }  # fmt: skip
 LENGTHY = (
-    "server/web/test_live_page.", "docs/test_compose.", "docs/test_deploy.", "docs/test_untidy_host.",
-    "examples/test_docker_example.", "kernel/test_redis_failover.", "kernel/test_registry_restarts.",
+    "server/web/test_live_page.", "docs/test_compose.", "docs/test_deploy.", "docs/test_migration.", "docs/test_untidy_host.",
+    "examples/test_docker_example.", "kernel/test_deploy_beside_daemon.", "kernel/test_held_backends.",
+    "kernel/test_ports_behind_haproxy.", "kernel/test_redis_failover.", "kernel/test_registry_restarts.", "kernel/test_soak.",
+    "kernel/test_trace.",
 )  # fmt: skip
-"""Files whose long tests take minutes. Shorter tests in CI cover the same parts."""
+"""Files whose long tests take about a minute or more. Shorter tests in CI cover the same parts."""
 BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")
 """Long tests that compute and hardly wait, unless they need a kernel."""
 DETERMINISTIC = (
