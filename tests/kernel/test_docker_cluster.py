@@ -51,7 +51,7 @@ while (1) {
     close CLIENT;
 }
 """
-"""A web server in Perl, to be killed under load. httpd forks for each client, and a kill during a fork makes the guest panic."""
+"""A web server in Perl, to be killed under load. httpd forks for each client, and a kill during a fork panics the guest."""
 OPTIONS = ("-p", "80", "--stop-timeout", "180")
 """A container that outlives its stop timeout gets connections again."""
 CLIENT = 1
