@@ -51,10 +51,16 @@ def test_the_examples_of_the_parts_run_as_pasted(tmp_path: pathlib.Path) -> None
         assert hosts.start(0, table).wait(60) == 0, hosts.log(0)
         assert hosts.weights(0) == {"10.0.0.5:8080": 1, "10.0.0.6:8080": 2}
 
-        for host in range(2):
+        def start_member(host: int) -> None:
             code = readme_example("open_membership").replace("/etc/app/cluster.key", str(hosts.key_file))
             code = code.replace("10.0.0.5", hosts.address(host)).replace("10.0.0.6", hosts.address(1 - host))
             code = code.replace("/var/lib/app", str(tmp_path / f"state{host}"))
             (member := tmp_path / f"member{host}.py").write_text(code.replace("web1", f"web{host}"))
             hosts.start(host, member, env=os.environ | {"PYTHONUNBUFFERED": "1"})
+
+        start_member(0)
+        hosts.until(lambda: "[]" in hosts.log(0))  # it has subscribed, and knows nobody
+        start_member(1)
         hosts.until(lambda: re.search(r"MemberUp.*web1", hosts.log(0)))
+        # The second member may meet the first before it subscribes, or after.
+        hosts.until(lambda: re.search(r"\['web0'\]|MemberUp.*web0", hosts.log(1)))
