@@ -51,16 +51,17 @@ def test_the_examples_of_the_parts_run_as_pasted(tmp_path: pathlib.Path) -> None
         assert hosts.start(0, table).wait(60) == 0, hosts.log(0)
         assert hosts.weights(0) == {"10.0.0.5:8080": 1, "10.0.0.6:8080": 2}
 
-        def start_member(host: int) -> None:
-            code = readme_example("open_membership").replace("/etc/app/cluster.key", str(hosts.key_file))
+        def start_member(host: int, code: str) -> None:
+            code = code.replace("/etc/app/cluster.key", str(hosts.key_file))
             code = code.replace("10.0.0.5", hosts.address(host)).replace("10.0.0.6", hosts.address(1 - host))
             code = code.replace("/var/lib/app", str(tmp_path / f"state{host}"))
             (member := tmp_path / f"member{host}.py").write_text(code.replace("web1", f"web{host}"))
             hosts.start(host, member, env=os.environ | {"PYTHONUNBUFFERED": "1"})
 
-        start_member(0)
+        example = readme_example("open_membership")
+        start_member(0, example)
         hosts.until(lambda: "[]" in hosts.log(0))  # it has subscribed, and knows nobody
-        start_member(1)
+        # On a busy host, a member can meet another before it subscribes.
+        start_member(1, example.replace("as membership:\n", "as membership:\n    membership.wait_joined()\n"))
         hosts.until(lambda: re.search(r"MemberUp.*web1", hosts.log(0)))
-        # The second member may meet the first before it subscribes, or after.
-        hosts.until(lambda: re.search(r"\['web0'\]|MemberUp.*web0", hosts.log(1)))
+        hosts.until(lambda: "['web0']" in hosts.log(1))
