@@ -7,7 +7,8 @@ For kernels where nftables cannot do NAT. The rules are in our own chains; other
 
 **masquerade**: in nat's POSTROUTING, for packets that IPVS forwards by NAT (``-m ipvs``). There is one rule per VIP, because a
 rule without ``--vaddr`` matches other software's IPVS services too (ipvs_mt in net/netfilter/xt_ipvs.c). Without a daemon that
-catch-all rule is used, after a RETURN for each foreign address. Needs ``net.ipv4.vs.conntrack=1``.
+catch-all rule is used, after a RETURN for each foreign address. Needs ``net.ipv4.vs.conntrack=1``. These rules lead to the
+chain MINUTEMAN-REWRITE, which chooses the source port.
 
 **guard**: first in filter's INPUT, which is in LOCAL_IN at priority 0 and so *before* IPVS (98 and 99). A VIP service must
 therefore be listed before IPVS serves it. No table can REJECT after IPVS: security (50) runs before it too, and nat (100) may
@@ -25,12 +26,12 @@ from dataclasses import replace
 from typing import Final
 
 from pyminuteman.addresses import canonical_address
-from pyminuteman.host.filter.sets import RESET_MARK, Listed, Parts, Port, family_of
+from pyminuteman.host.filter.sets import RESET_MARK, WELL_KNOWN_PORT_MAX, Listed, Parts, Port, family_of
 
 COMMENT: Final = "minuteman"
 """The comment on our rules in built-in chains."""
 PROBE_CHAIN: Final = "MINUTEMAN-PROBE"
-_BYPASS, _MASQUERADE = "MINUTEMAN-BYPASS", "MINUTEMAN-MASQUERADE"
+_BYPASS, _MASQUERADE, _REWRITE = "MINUTEMAN-BYPASS", "MINUTEMAN-MASQUERADE", "MINUTEMAN-REWRITE"
 _GUARD, _SERVICES = "MINUTEMAN-GUARD", "MINUTEMAN-SERVICES"
 _REMARK: Final = f"-m comment --comment {COMMENT}"
 _NEW_CONNECTION: Final = "-m conntrack ! --ctstate RELATED,ESTABLISHED"
@@ -43,10 +44,12 @@ JUMPS: Final = {
     "filter": (("INPUT", f"{_NEW_CONNECTION} {_REMARK} -j {_GUARD}"),),
 }
 """The jumps to our chains: (chain, rule) by table."""
-_CHAINS: Final = {"nat": (_BYPASS, _MASQUERADE), "filter": (_GUARD, _SERVICES)}
+_CHAINS: Final = {"nat": (_BYPASS, _MASQUERADE, _REWRITE), "filter": (_GUARD, _SERVICES)}
 _NOT_IPVS: Final = "-m ipvs ! --ipvs -j RETURN"
 """The first rule, so that other connections skip the per-VIP rules."""
-_ALL: Final = "-m ipvs --vdir ORIGINAL --vmethod MASQ -j MASQUERADE"
+_ALL: Final = f"-m ipvs --vdir ORIGINAL --vmethod MASQ -j {_REWRITE}"
+_PLAIN_MASQUERADE: Final = "-j MASQUERADE"
+_REWRITE_RULES: Final = (f"-p udp -m udp --sport 0:{WELL_KNOWN_PORT_MAX} -j MASQUERADE --to-ports 1-65535", _PLAIN_MASQUERADE)
 _ICMP: Final = {4: ("icmp", "icmp-port-unreachable"), 6: ("ipv6-icmp", "icmp6-port-unreachable")}
 
 SavedRules = Mapping[str, Mapping[str, list[str]]]
@@ -55,7 +58,13 @@ SavedRules = Mapping[str, Mapping[str, list[str]]]
 
 def _wanted(table: str, parts: Parts) -> list[str]:
     """Our chains in a table that ``parts`` needs."""
-    use = {_BYPASS: parts.bypass, _MASQUERADE: parts.masquerade, _GUARD: parts.guard, _SERVICES: parts.guard}
+    use = {
+        _BYPASS: parts.bypass,
+        _MASQUERADE: parts.masquerade,
+        _REWRITE: parts.masquerade,
+        _GUARD: parts.guard,
+        _SERVICES: parts.guard,
+    }
     return [chain for chain in _CHAINS[table] if use[chain]]
 
 
@@ -67,6 +76,13 @@ def destination_match(address: str) -> str:
 def _port_rule(port: Port, target: str = "RETURN") -> str:
     match = f" -m {port.protocol} --dport {port.port}" if port.port else ""  # port 0: a service on every port
     return f"{destination_match(port.address)} -p {port.protocol}{match} -j {target}"
+
+
+def _heartbeat_rule(port: Port) -> str:
+    """``nft_table._is_stray_heartbeat`` has the reason. Only SCTP services have this rule, so only they need xt_sctp."""
+    match = f" --dport {port.port}" if port.port else ""
+    heartbeat = f"-p sctp -m sctp{match} --chunk-types any HEARTBEAT"
+    return f"{destination_match(port.address)} -i lo {heartbeat} -m conntrack --ctstate NEW -j DROP"
 
 
 def _shared_rule(port: Port) -> str:
@@ -129,6 +145,7 @@ def install(version: int, content: Listed, parts: Parts, there: SavedRules) -> s
             f"-I {chain} 1 {rule}" for chain, rule in JUMPS[table] if any(rule.endswith(f"-j {ours}") for ours in wanted)
         )
     if parts.masquerade:
+        tables["nat"] += [f"-A {_REWRITE} {rule}" for rule in _REWRITE_RULES]
         tables["nat"] += [f"-A {_MASQUERADE} {rule}" for rule in _masquerade_rules(version, content)]
     if parts.guard:
         tables["filter"] += [f"-A {_SERVICES} {rule}" for rule in _last_rules(version)]
@@ -173,6 +190,7 @@ def _changes(version: int, content: Listed, verb: str, parts: Parts) -> dict[str
     if parts.guard:
         ports = sorted(port for port in content.ports if family_of(port.address) == version)
         tables["filter"] += [f"{verb} {_SERVICES} {_port_rule(port)}" for port in ports]
+        tables["filter"] += [f"{verb} {_SERVICES} {_heartbeat_rule(port)}" for port in ports if port.protocol == "sctp"]
         tables["filter"] += [f"{verb} {_SERVICES} -m mark --mark {mark:#x} -j RETURN" for mark in sorted(content.marks)]
     for port in sorted(port for port in content.shared if family_of(port.address) == version):
         if parts.bypass:
@@ -193,7 +211,7 @@ def probe(version: int, parts: Parts) -> tuple[str, str]:
     _, unreachable = _ICMP[version]
     rules = {}
     if parts.masquerade or parts.bypass:
-        rules["nat"] = _ALL if parts.masquerade else f"{_REMARK} -j ACCEPT"
+        rules["nat"] = _ALL.replace(_REWRITE, "MASQUERADE") if parts.masquerade else f"{_REMARK} -j ACCEPT"
     if parts.guard:
         rules["filter"] = f"{_NEW_CONNECTION} {_REMARK} -j REJECT --reject-with {unreachable}"
     add = {table: [f":{PROBE_CHAIN} - [0:0]", f"-A {PROBE_CHAIN} {rule}"] for table, rule in rules.items()}
@@ -215,8 +233,13 @@ def parse_saved(text: str) -> SavedRules:
     return tables
 
 
-def is_whole(version: int, saved: SavedRules, parts: Parts) -> bool:
-    """Whether our chains are there with their fixed rules, and each jump comes first where it must."""
+def is_whole(version: int, saved: SavedRules, parts: Parts, *, may_be_older: bool = False) -> bool:
+    """Whether our chains are there with their fixed rules, and each jump comes first where it must.
+
+    With ``may_be_older``, the chains of versions up to 0.9.0 count too.
+    """
+    if may_be_older:
+        saved = _brought_up_to_date(saved)
     for table in _CHAINS:
         there, wanted = saved.get(table, {}), _wanted(table, parts)
         if any((chain in there) != (chain in wanted) for chain in _CHAINS[table]):
@@ -226,12 +249,34 @@ def is_whole(version: int, saved: SavedRules, parts: Parts) -> bool:
                 return False
     if parts.masquerade and not _is_masquerade_whole(version, saved):
         return False
-    last = _last_rules(version)
-    return not parts.guard or saved["filter"][_SERVICES][-len(last) :] == last
+    if not parts.guard:
+        return True
+    services, last = saved["filter"][_SERVICES], _last_rules(version)
+    return services[-len(last) :] == last and not _lacking_heartbeat_rule(services)
+
+
+def _lacking_heartbeat_rule(services: Iterable[str]) -> set[Port]:
+    """The SCTP services of the guard that lack that rule."""
+    rules = [rule for rule in services if rule.startswith("-d ") and " -p sctp " in rule]
+    served = {_port(rule, "-d", "--dport") for rule in rules}
+    return served - {_port(rule, "-d", "--dport") for rule in rules if rule.endswith("-j DROP")}
+
+
+def _brought_up_to_date(saved: SavedRules) -> SavedRules:
+    """The same rules as this version writes them. Up to 0.9.0, they lacked MINUTEMAN-REWRITE and the heartbeat rules."""
+    nat, filters = dict(saved.get("nat", {})), dict(saved.get("filter", {}))
+    if _MASQUERADE in nat and not any(rule.endswith(_REWRITE) for rule in nat[_MASQUERADE]):
+        nat[_MASQUERADE] = [rule.replace(_PLAIN_MASQUERADE, f"-j {_REWRITE}") for rule in nat[_MASQUERADE]]
+        nat[_REWRITE] = list(_REWRITE_RULES)
+    if _SERVICES in filters:
+        filters[_SERVICES] = [*map(_heartbeat_rule, _lacking_heartbeat_rule(filters[_SERVICES])), *filters[_SERVICES]]
+    return {"nat": nat, "filter": filters}
 
 
 def _is_masquerade_whole(version: int, saved: SavedRules) -> bool:
     """Whether the masquerade chain matches the listed addresses."""
+    if tuple(saved["nat"][_REWRITE]) != _REWRITE_RULES:
+        return False
     there = [without_implied(rule) for rule in saved["nat"][_MASQUERADE]]
     wanted = _masquerade_rules(version, listed(saved))
     return sorted(there) == sorted(wanted) and (there[0] == _NOT_IPVS or there[-1] == _ALL)
@@ -243,7 +288,8 @@ def without_implied(rule: str) -> str:
 
 
 def listed(saved: SavedRules) -> Listed:
-    """The addresses and ports in our chains, even if they are incomplete."""
+    """The addresses and ports in our chains, even if they are incomplete or an older version's."""
+    saved = _brought_up_to_date(saved)
     addresses: set[str] = set()
     shared: set[Port] = set()
     for rule in (*saved.get("nat", {}).get(_BYPASS, []), *saved.get("filter", {}).get(_GUARD, [])):

@@ -19,6 +19,13 @@ RESET_MARK: Final = 0x6D
 """The firewall mark of the packets that reset a cut connection whose client is on this host, and so has the VIP as its address.
 The carriers of nudges have it too. The guard lets them pass. It has none of the bits that Kubernetes, CNI, Calico, Cilium and
 Tailscale use."""
+WELL_KNOWN_PORT_MAX: Final = 599
+"""A UDP client with a source port up to this one gets any free port if its own is taken.
+
+By itself, masquerading replaces a port below 1024 only by one of about 500 other low ones (nf_nat_l4proto_unique_tuple in
+net/netfilter/nf_nat_core.c). Devices that all send from port 514 or 123 use those up. RPC clients choose a port from 600 to
+1023 because their servers demand a privileged one, so they keep that rule.
+"""
 
 
 class Port(NamedTuple):
