@@ -58,6 +58,10 @@ def remedy(drop: Drop, network: str, backends: str = "") -> str:
     return _nft(drop, network) if drop.table.tool == "nft" else _iptables(drop, network)
 
 
+def _lacks_conntrack(drop: Drop) -> bool:
+    return drop.base.priority <= CONNTRACK_PRIORITY or drop.packet.is_untracked
+
+
 def _without_conntrack(drop: Drop, network: str) -> str:
     packet = drop.packet
     far_end = packet.source if packet.is_reply else packet.destination
@@ -67,7 +71,7 @@ def _without_conntrack(drop: Drop, network: str) -> str:
 def _nft(drop: Drop, network: str) -> str:
     family = "ip" if drop.packet.version == 4 else "ip6"  # noqa: PLR2004 - IPv4
     match = f"ct original {family} daddr {network}"
-    if drop.base.priority <= CONNTRACK_PRIORITY:
+    if _lacks_conntrack(drop):
         match = f"{family} {'saddr' if drop.packet.is_reply else 'daddr'} {_without_conntrack(drop, network)}"
     return f"nft insert rule {' '.join(map(quote, (*drop.table.name.split(' ', 1), drop.base.policy.chain)))} {match} accept"
 
@@ -75,7 +79,7 @@ def _nft(drop: Drop, network: str) -> str:
 def _iptables(drop: Drop, network: str) -> str:
     table, rule = drop.table, drop.rule
     match = f"-m conntrack --ctorigdst {network}"
-    if drop.base.priority <= CONNTRACK_PRIORITY:
+    if _lacks_conntrack(drop):
         match = f"{'-s' if drop.packet.is_reply else '-d'} {_without_conntrack(drop, network)}"
     # Not at the top of INPUT: there it would come before our guard, and open the host's own ports at the VIP.
     place = f"-I {quote(rule.chain)} {rule.number}" if rule.number else f"-A {rule.chain}"

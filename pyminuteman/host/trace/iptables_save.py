@@ -12,7 +12,13 @@ from pyminuteman.host.trace.rules import Action, BaseChain, Packet, Rule, Table,
 
 _PRIORITIES: Final = {"raw": -300, "mangle": -150, "filter": 0, "security": 50}
 """linux/netfilter_ipv4.h. The table ``nat`` may not drop."""
-_ACTIONS: Final[Mapping[str, Action]] = {"ACCEPT": "accept", "DROP": "drop", "REJECT": "reject", "RETURN": "return"}
+_ACTIONS: Final[Mapping[str, Action]] = {
+    "ACCEPT": "accept",
+    "DROP": "drop",
+    "REJECT": "reject",
+    "RETURN": "return",
+    "NOTRACK": "notrack",
+}
 _CHAIN: Final = re.compile(r":(\S+) (\S+) \[(\d+):\d+\]")
 _RULE: Final = re.compile(r"\[(\d+):\d+\] -A (\S+) ?(.*)")
 _WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\S+')
@@ -54,6 +60,8 @@ def _rule(chain: str, position: int, text: str, packets: int, chains: Mapping[st
                 yield Rule(chain, position, text, "jump" if option == "-j" else "goto", tests, values[0], packets)
             elif values[0] in _ACTIONS:
                 yield Rule(chain, position, text, _ACTIONS[values[0]], tests, packets=packets)
+            elif values[0] == "CT" and text.endswith(" --notrack"):
+                yield Rule(chain, position, text, "notrack", tests, packets=packets)
             return
         if option != "--comment" and not (option == "-m" and _UNDERSTOOD.issuperset(values)):
             tests.append(partial(_test, option, values, is_negated=is_negated))
@@ -72,6 +80,8 @@ def _options(text: str) -> list[tuple[str, list[str], bool]]:
 
 
 def _test(option: str, values: Sequence[str], packet: Packet, *, is_negated: bool) -> bool | None:
+    if packet.is_untracked and option.startswith("--ct") and option != "--ctstate":
+        return None
     try:
         return _MATCHES[option](packet, " ".join(values)) != is_negated
     except (KeyError, ValueError):

@@ -12,8 +12,8 @@ from pyminuteman.host.filter.nft_table import TABLE
 from pyminuteman.host.trace.rules import Action, BaseChain, Packet, Rule, Table, Test
 
 _VERSIONS: Final = {"ip": frozenset({4}), "ip6": frozenset({6}), "inet": frozenset({4, 6})}
-_ACTIONS: Final[Sequence[Action]] = ("accept", "drop", "reject", "return", "jump", "goto")
-_HARMLESS: Final = frozenset({"counter", "log", "mangle", "notrack", "set"})
+_ACTIONS: Final[Sequence[Action]] = ("accept", "drop", "reject", "return", "jump", "goto", "notrack")
+_HARMLESS: Final = frozenset({"counter", "log", "mangle", "set"})
 _HEADERS: Final = frozenset({"ip", "ip6", "tcp", "udp", "udplite", "sctp", "dccp", "icmp", "icmpv6", "igmp", "esp", "ah"})
 
 Sets = Mapping[str, Sequence[Any]]
@@ -115,6 +115,8 @@ def _value(expression: Mapping[str, Any], packet: Packet) -> Any:
     if kind == "fib" and what["result"] == "type":
         end = packet.source if "saddr" in what["flags"] else packet.destination
         return "local" if end.address in packet.local else "unicast"
+    if kind == "ct" and what["key"] != "state" and packet.is_untracked:
+        raise KeyError(kind)
     if kind == "ct" and what["key"] in {"ip daddr", "ip6 daddr"} - {f"{network} daddr"}:
         raise _OtherProtocol
     return {

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.host.trace import advice, kernel
+from pyminuteman.host.trace import advice, kernel, rules
 from pyminuteman.host.trace.legs import LOOPBACK, End, legs
 from pyminuteman.host.trace.rules import Packet
 from pyminuteman.host.trace.station import Station
@@ -38,8 +38,7 @@ def blocked_services(ways: Mapping[ServiceKey, Way]) -> dict[ServiceKey, str]:
         version = ip_address(key.address).version
         if version not in stations:
             stations[version] = Station("this host", None, version)
-        causes = [_cause(stations[version], key, packets) for packets in _journeys(stations[version], key, way)]
-        if cause := next(filter(None, causes), ""):
+        if cause := next(filter(None, _causes(stations[version], key, way)), ""):
             blocked[key] = cause
     return blocked
 
@@ -51,16 +50,26 @@ def devices_to_backends(ways: Iterable[Way]) -> list[str]:
     return sorted({route.device for route in routes} - {LOOPBACK})
 
 
-def _journeys(host: Station, key: ServiceKey, way: Way) -> Iterator[list[Packet]]:
-    """For each backend, the packets of a connection at each hook."""
+def _causes(host: Station, key: ServiceKey, way: Way) -> Iterator[str]:
+    """For each backend, why the firewall drops a connection to it, or ""."""
     assert key.protocol is not None  # a floating address has no firewall mark
     protocol, vip = key.protocol.name.lower(), Endpoint(key.address, key.port)
     client = End(_CLIENT[host.version], way.device)
     if way.is_routed:  # no reply passes this host
-        yield legs(protocol, client, End(vip, LOOPBACK), vip).to_ipvs
+        yield _routed_cause(host, key, legs(protocol, client, End(vip, LOOPBACK), vip).to_ipvs)
     for backend in sorted(way.backends):
         to_ipvs, to_server, back = legs(protocol, client, End(backend, host.device_to(backend.address)), vip)
-        yield [*to_ipvs, *to_server, *back]
+        yield _cause(host, key, [*to_ipvs, *to_server, *back])
+
+
+def _routed_cause(host: Station, key: ServiceKey, packets: list[Packet]) -> str:
+    """Routing needs no conntrack, so a director may keep its clients out of it."""
+    is_untracked = rules.is_untracked(host.tables, replace(packets[0], is_of_any_client=True))
+    if is_untracked is False:
+        return _cause(host, key, packets)
+    if is_untracked is None and not _cause(host, key, packets):
+        return ""
+    return _cause(host, key, [replace(packet, is_untracked=True) for packet in packets])
 
 
 def _cause(host: Station, key: ServiceKey, packets: Iterable[Packet]) -> str:

@@ -7,7 +7,7 @@ pass every base chain of a hook: ``accept`` ends only its own base chain, and ``
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal, NamedTuple
 
 from pyminuteman.addresses import Endpoint
@@ -28,6 +28,7 @@ class Packet:
         local: Those of its two addresses that are this host's.
         before: Only chains of a lower priority see the packet in this form.
         is_of_any_client: The client's address is only an example, so a test of it has no known result.
+        is_untracked: A rule has kept it out of conntrack.
     """
 
     protocol: str
@@ -41,6 +42,7 @@ class Packet:
     local: frozenset[str] = frozenset()
     before: int = 1 << 31
     is_of_any_client: bool = False
+    is_untracked: bool = False
 
     def address_of(self, end: Literal["source", "destination"]) -> str:
         """The address of one end. Raises KeyError, as for any test that we cannot follow, if it stands for any client."""
@@ -54,6 +56,8 @@ class Packet:
 
     @property
     def state(self) -> str:
+        if self.is_untracked:
+            return "untracked"
         return "established" if self.is_reply else "new"
 
     @property
@@ -62,12 +66,12 @@ class Packet:
 
 
 Test = Callable[[Packet], bool | None]
-Action = Literal["accept", "drop", "reject", "return", "jump", "goto"]
+Action = Literal["accept", "drop", "reject", "return", "jump", "goto", "notrack"]
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A rule that has a verdict, or a chain's policy.
+    """A rule that has a verdict or keeps a packet out of conntrack, or a chain's policy.
 
     Attributes:
         number: Its position for iptables, and its handle for nftables; 0 for a policy.
@@ -148,12 +152,34 @@ def drops(tables: Iterable[Table], packets: Iterable[Packet]) -> Iterator[Drop]:
                     yield Drop(table, base, rule, packet, matches and not passes)
 
 
+def is_untracked(tables: Iterable[Table], packet: Packet) -> bool | None:
+    """Whether a rule keeps a packet out of conntrack at its first hook; None if we cannot tell."""
+    early = replace(packet, before=CONNTRACK_PRIORITY + 1)
+    found = list(drops(map(_dropping_the_untracked, tables), [early]))
+    if any(drop.is_certain for drop in found):
+        return True
+    return None if found else False
+
+
+def _dropping_the_untracked(table: Table) -> Table:
+    """A copy of a table that drops exactly the packets that it would keep out of conntrack."""
+    swapped: Mapping[Action, Action] = {"notrack": "drop", "drop": "accept", "reject": "accept"}
+
+    def swap(rule: Rule) -> Rule:
+        return replace(rule, action=swapped.get(rule.action, rule.action))
+
+    bases = [base._replace(policy=swap(base.policy)) for base in table.bases]
+    return replace(table, bases=bases, chains={name: list(map(swap, rules)) for name, rules in table.chains.items()})
+
+
 def _walk(table: Table, chain: str, packet: Packet, known: dict[str, _Ways], depth: int) -> _Ways:
     if depth > _DEPTH_MAX:  # the kernel refuses loops, so this is only for a listing that changed while it was read
         return _Ways([], accepts=True, returns=True)
     found: dict[int, tuple[Rule, bool]] = {}
     accepts = returns = False
     for rule in table.chains.get(chain, ()):
+        if rule.action == "notrack":  # the packet goes on
+            continue
         matches = all_of(test(packet) for test in rule.tests)
         if matches is False:
             continue
