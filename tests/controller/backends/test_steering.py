@@ -98,13 +98,27 @@ def test_a_new_backend_waits_for_the_default_check_only_if_it_has_no_second_chan
 
 
 @pytest.mark.parametrize(("on_nodes", "weight"), [([], 0), ([3], 0), ([1, 2], 0), ([1, 3], 1)])
-def test_a_routed_server_does_not_wait_if_nodes_would_send_its_clients_to_each_other(on_nodes, weight) -> None:
-    host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="syn")
+@pytest.mark.parametrize("default", ["syn", "http:/"])
+def test_a_routed_server_does_not_wait_if_nodes_would_send_its_clients_to_each_other(default, on_nodes, weight) -> None:
+    host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default=default)
     host.checked({1: PASSES, 2: PASSES})
     host.daemons = frozenset(backend(number).address for number in on_nodes)
     host.table.set_own_addresses(host.daemons & {backend(3).address} | {HERE})
     host.claim(web(3, forward=ForwardingMethod.ROUTE))
     assert host.weights() == {1: 1, 2: 1, 3: weight}
+
+
+@pytest.mark.parametrize(
+    ("settings", "weight"),
+    [({"forward": ForwardingMethod.ROUTE}, 1), ({}, 0), ({"forward": ForwardingMethod.ROUTE, "when_all_fail": "refuse"}, 0)],
+)
+def test_a_nodes_server_in_a_new_vip_waits_for_a_default_http_check_unless_clients_would_bounce(settings, weight) -> None:
+    host = Watcher(default="http:/")
+    host.daemons = frozenset(backend(number).address for number in (1, 2))
+    host.table.set_own_addresses({backend(2).address, HERE})
+    host.claim(web(2, **settings))
+    host.checked({1: PASSES})
+    assert host.weights().get(2, 0) == weight
 
 
 def test_a_routed_vip_that_fails_closed_stays_open_while_all_its_servers_are_replaced() -> None:

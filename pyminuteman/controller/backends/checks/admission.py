@@ -28,9 +28,12 @@ class Admission:
         self._at_start[pair] = is_in_use
 
     def decide(
-        self, undecided: Collection[Pair], only_connect: Container[Pair], objected: Iterable[Pair]
+        self, undecided: Collection[Pair], used_at_once: Container[Pair], objected: Iterable[Pair]
     ) -> dict[Pair, Trouble]:
-        """Return the backends that wait. Call it before each refresh of the table."""
+        """Return the backends that wait. Call it before each refresh of the table.
+
+        ``used_at_once`` has those that are graded as if their check only connected.
+        """
         at_start, self._at_start = self._at_start, {}
         waiting: dict[Pair, Trouble] = {}
         for pair in undecided:
@@ -41,7 +44,7 @@ class Admission:
             trouble = rule.grade_unchecked(
                 was_listed=self._table.was_resolved(vip, backend),
                 was_in_use=at_start.get(pair),
-                only_connects=pair in only_connect,
+                only_connects=pair in used_at_once,
                 fails_closed=self._table.vips[vip].settings.refuses,
             )
             if trouble:
