@@ -44,7 +44,10 @@ def test_installed_chains_are_complete_and_removed_cleanly(version: int, masquer
 def test_disabled_rule_groups_are_removed() -> None:
     saved = carried_out(OTHERS, rules.install(4, WANTED, Parts(), OTHERS))
     saved = carried_out(saved, rules.install(4, WANTED, Parts(guard=False, bypass=False), saved))
-    assert {chain for chains in saved.values() for chain in chains if "MINUTEMAN" in chain} == {"MINUTEMAN-MASQUERADE"}
+    assert {chain for chains in saved.values() for chain in chains if "MINUTEMAN" in chain} == {
+        "MINUTEMAN-MASQUERADE",
+        "MINUTEMAN-REWRITE",
+    }
     saved = carried_out(saved, rules.install(4, WANTED, Parts(masquerade=False), saved))
     assert rules.is_whole(4, saved, Parts(masquerade=False))
 
@@ -67,7 +70,7 @@ def masquerade(version: int, content: Listed) -> list[str]:
 
 
 def test_only_vips_are_masqueraded() -> None:
-    rule = "-m ipvs --vaddr {} --vdir ORIGINAL --vmethod MASQ -j MASQUERADE"
+    rule = "-m ipvs --vaddr {} --vdir ORIGINAL --vmethod MASQ -j MINUTEMAN-REWRITE"
     first = "-m ipvs ! --ipvs -j RETURN"
     assert masquerade(4, WANTED) == [first, rule.format("11.0.0.1"), rule.format("11.0.0.9")]
     assert masquerade(6, WANTED) == [first, rule.format("fd01::1")]
@@ -81,7 +84,7 @@ def test_only_vips_are_masqueraded() -> None:
 
 def test_without_a_daemon_all_but_foreign_services_are_masqueraded() -> None:
     unlisted = Listed(WANTED.addresses, all_but=frozenset({"12.0.0.1", "fd02::1"}))
-    every = "-m ipvs --vdir ORIGINAL --vmethod MASQ -j MASQUERADE"
+    every = "-m ipvs --vdir ORIGINAL --vmethod MASQ -j MINUTEMAN-REWRITE"
     assert masquerade(4, unlisted) == ["-m ipvs --vaddr 12.0.0.1 -j RETURN", every]
     assert masquerade(6, unlisted) == ["-m ipvs --vaddr fd02::1 -j RETURN", every]
 
@@ -91,8 +94,24 @@ def test_a_lone_catch_all_masquerade_rule_is_parsed(rule: str) -> None:
     """As it was written before rules were by VIP, and as either iptables-save shows it."""
     saved = carried_out(OTHERS, rules.install(4, WANTED, Parts(), OTHERS))
     saved["nat"]["MINUTEMAN-MASQUERADE"] = [f"{rule} --vmethod MASQ -j MASQUERADE"]
-    assert rules.is_whole(4, saved, Parts())
+    assert rules.is_whole(4, saved, Parts(), may_be_older=True)
     assert rules.listed(saved) == replace(of_version(WANTED, 4), all_but=frozenset())
+
+
+@pytest.mark.parametrize("parts", [Parts(), Parts(masquerade=False)])
+def test_the_chains_of_0_9_0_are_recognised_as_older_ones_and_replaced(parts: Parts) -> None:
+    lines = rules.install(4, WANTED, parts, OTHERS).replace("-j MINUTEMAN-REWRITE", "-j MASQUERADE").splitlines()
+    older = carried_out(OTHERS, "\n".join(line for line in lines if "REWRITE" not in line and "HEARTBEAT" not in line))
+    assert not rules.is_whole(4, older, parts)
+    assert rules.is_whole(4, older, parts, may_be_older=True)
+    assert rules.listed(older) == of_version(WANTED, 4)
+    assert rules.is_whole(4, carried_out(older, rules.install(4, WANTED, parts, older)), parts)
+
+
+def test_an_emptied_chain_for_the_source_port_is_damage_and_no_older_version() -> None:
+    saved = carried_out(OTHERS, rules.install(4, WANTED, Parts(), OTHERS))
+    saved["nat"]["MINUTEMAN-REWRITE"] = []
+    assert not rules.is_whole(4, saved, Parts(), may_be_older=True)
 
 
 def test_a_jump_that_is_not_first_any_more_is_put_there_again() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from itertools import product
 from typing import Any
 
@@ -108,6 +109,7 @@ def test_the_hooks_are_where_they_must_be() -> None:
         "bypass_prerouting": ("nat", "prerouting", -101),
         "bypass_output": ("nat", "output", -101),
         "masquerading": ("nat", "postrouting", 100),
+        "rewrite": (None, None, None),
         "replies_ipv4": (None, None, None),
         "replies_ipv6": (None, None, None),
         "replies_from_guard": (None, None, None),
@@ -166,13 +168,22 @@ def listing_of_text(text: str) -> dict[str, Any]:
 @pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.parametrize("content", [NOTHING, Listed(all_but=frozenset())], ids=["daemon", "doctor"])
 def test_the_table_of_a_release_is_recognised_as_an_older_one(release: str, content: Listed) -> None:
-    parts, older = Parts(clamp=True), listing_of_text(older_table(release, content))
+    parts, older = RELEASES[release], listing_of_text(older_table(release, content))
     assert not nft_table.is_whole(older, parts)
     assert nft_table.is_whole(older, parts, may_be_older=True)
-    assert not nft_table.is_whole(older, Parts(guard=False, clamp=True), may_be_older=True)
+    assert not nft_table.is_whole(older, replace(parts, guard=not parts.guard), may_be_older=True)
     assert nft_table.is_whole(listing(nft_table.install(content, parts)), parts, may_be_older=True)
     del older["nftables"][-1]
     assert not nft_table.is_whole(older, parts, may_be_older=True)
+
+
+def test_only_a_kernel_that_refuses_the_chain_reroute_may_lack_it() -> None:
+    parts = Parts(guard=False)
+    commands = nft_table.leave_out_reroute(nft_table.install(WANTED, parts))
+    assert "fib" not in str(commands)
+    assert not nft_table.is_whole(listing(commands), parts)
+    assert nft_table.is_whole(listing(commands), parts, reroutes=False)
+    assert nft_table.is_whole(listing(commands), parts, may_be_older=True)
 
 
 def sets_looked_up(commands: list[Any]) -> set[str]:
