@@ -79,7 +79,7 @@ def _port_rule(port: Port, target: str = "RETURN") -> str:
 
 
 def _heartbeat_rule(port: Port) -> str:
-    """``nft_table._is_stray_heartbeat`` has the reason. Only SCTP services have this rule, so only they need xt_sctp."""
+    """``nft_chains._is_stray_heartbeat`` has the reason. Only SCTP services have this rule, so only they need xt_sctp."""
     match = f" --dport {port.port}" if port.port else ""
     heartbeat = f"-p sctp -m sctp{match} --chunk-types any HEARTBEAT"
     return f"{destination_match(port.address)} -i lo {heartbeat} -m conntrack --ctstate NEW -j DROP"

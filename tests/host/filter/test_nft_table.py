@@ -98,7 +98,7 @@ def test_incremental_updates_equal_a_fresh_install() -> None:
 
 
 def test_the_hooks_are_where_they_must_be() -> None:
-    """The numbers are explained at the top of nft_table.py."""
+    """The numbers are explained at the top of nft_chains.py."""
     chains = {
         item["add"]["chain"]["name"]: item["add"]["chain"]
         for item in nft_table.install(NOTHING, Parts())

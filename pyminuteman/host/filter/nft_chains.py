@@ -1,0 +1,336 @@
+"""The chains of our nftables table and their rules, as JSON of libnftables(5). Pure.
+
+Addresses and ports are in sets. All of the host's traffic pays for a lookup even if the set is empty, so the rules for IPv6
+VIPs and for shared services exist only while there are some.
+
+**bypass** (nat, prerouting and output, priority -101). The first NAT chain that maps a connection wins, and later ones are
+skipped (nf_nat_inet_fn in net/netfilter/nf_nat_core.c). So a connection to a VIP is mapped to its own destination before the
+chains at -100 see it: those of Docker, CNI portmap and all of iptables, legacy or not. ``accept`` would end only this chain.
+
+**masquerading** (nat, postrouting, priority 100). nftables has no match for IPVS packets, so the rule matches conntrack's
+original destination. Needs ``net.ipv4.vs.conntrack=1``. A packet still addressed to the VIP is being forwarded by route or
+tunnel and must keep its source address. The chain ``rewrite`` chooses the source port.
+
+**clamp** (filter, postrouting, priority -150). A client on this host reaches a VIP by a local route, so it announces the
+loopback's MSS, and a backend with a larger MTU sends segments that never arrive. The MSS of a SYN is lowered to what fits the
+route to the backend; it is never raised (nft_exthdr_tcp_set_eval). Without masquerading, conntrack is not asked, since that
+would switch it on: then NAT connections are clamped only if they come from this host, whose other SYNs fit their route already.
+
+**replies** (filter, input and postrouting, priority 102), with masquerading. IPVS finds a reply's connection by client and
+backend alone (ip_vs_conn_out_get in net/netfilter/ipvs/ip_vs_conn.c). If a client reaches one backend in two ways from the same
+port, the replies of both get the same VIP as their source. Conntrack tells them apart, because NAT has given one of them
+another port. So after IPVS and NAT, a reply from a VIP gets the source that its client connected to. The kernel adjusts the
+checksums (nft_payload_set_eval in net/netfilter/nft_payload.c). SCTP is left out, since older kernels cannot do that for it.
+In input, the guard's hook is used if there is one, because each hook costs every packet some time.
+
+**reroute** (route, output, priority -97), with masquerading and without the guard, as with ``announce = "none"``. keepalived's
+standby lacks the VIP's address, so its programs' packets are routed to the LAN. If IPVS then chooses a backend on this host, it
+keeps that route (ip_vs_nat_xmit in net/netfilter/ipvs/ip_vs_xmit.c), and they are lost. The kernel routes a packet anew if a
+chain of this type changes its DSCP (net/netfilter/nft_chain_route.c). Such a packet never leaves the host. A routed packet is
+left alone: it still has the VIP's address, and would come back to the director. Only this chain of a daemon needs nft_fib_inet.
+
+At an address that is not ours alone, these five match the *shared* services one by one, and the guard matches nothing.
+
+**here** (filter, prerouting and output, priority -150), only without a daemon. A connection that IPVS forwards by NAT has three
+signs: it was sent to a local address, it leaves for a remote one, and it has no DNAT status, because IPVS changes only the
+reply tuple of the conntrack entry (ip_vs_update_conntrack in net/netfilter/ipvs/ip_vs_nfct.c). The first sign can be tested
+only on the first packet, before IPVS takes it (in LOCAL_OUT at -99), so these chains record such addresses briefly in a set.
+
+**guard** (filter, input, priority 101). IPVS takes its packets in LOCAL_IN at priorities 98 and 99 (ip_vs_ops in
+net/netfilter/ipvs/ip_vs_core.c). The guard sees only what IPVS left, so a set that lags behind the IPVS table causes no false
+rejections. The service set is for services whose backend is this host at the VIP itself. Local clients are covered too: what
+IPVS does not take in LOCAL_OUT arrives over lo. Replies to a local client are addressed to the VIP (the kernel chose it as the
+client's source), but pass as part of an established connection. An ``accept`` here overrides no other table's ``drop``: an
+INPUT policy still applies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple, Self
+
+from pyminuteman.host.filter.sets import RESET_MARK, WELL_KNOWN_PORT_MAX, Listed, Parts, family_of
+
+_PROTOCOL: Final = {4: "ip", 6: "ip6"}
+_UNUSUAL_DSCP: Final = 0b000011
+"""It is for local use (RFC 2474, section 6), so a client's packet does not have it already."""
+_SCTP_HEARTBEAT: Final = 4
+"""The type of that chunk (RFC 9260, section 3.2)."""
+PROTOCOL_NUMBERS: Final = {6: "tcp", 17: "udp", 132: "sctp"}
+
+Rule = tuple[str, list[Any]]
+"""Comment and expressions."""
+Chain = tuple[str, Mapping[str, Any], list[Rule]]
+"""Name, hook, and rules."""
+
+
+class Needs(NamedTuple):
+    """All that the rules depend on in the sets' contents."""
+
+    vip_versions: frozenset[int]
+    shared_versions: frozenset[int]
+    is_listed: bool
+
+    @classmethod
+    def of(cls, content: Listed) -> Self:
+        # Nearly every host gets an IPv4 VIP, so those rules are always there.
+        has_ipv6 = any(":" in address for address in content.addresses)
+        return cls(
+            vip_versions=frozenset({4, 6} if has_ipv6 else {4}),
+            shared_versions=frozenset(family_of(port.address) for port in content.shared),
+            is_listed=content.all_but is None,
+        )
+
+
+def _payload(protocol: str, field: str) -> dict[str, Any]:
+    return {"payload": {"protocol": protocol, "field": field}}
+
+
+def destination_of(version: int) -> dict[str, Any]:
+    """The expression for a packet's destination address."""
+    return _payload(_PROTOCOL[version], "daddr")
+
+
+def _match(left: Any, right: Any, operator: str = "==") -> dict[str, Any]:
+    return {"match": {"op": operator, "left": left, "right": right}}
+
+
+_L4: Final = {"meta": {"key": "l4proto"}}
+_DIRECTION: Final = {"ct": {"key": "direction"}}
+_ORIGINAL_PORT: Final = {"ct": {"key": "proto-dst", "dir": "original"}}
+_IS_OWN: Final = _match({"meta": {"key": "iif"}}, 0)
+"""The packet came in by no device."""
+_IS_LOOPED: Final = _match({"meta": {"key": "iifname"}}, "lo")
+_REWRITE: Final = {"goto": {"target": "rewrite"}}
+_LEAVES: Final = _match({"meta": {"key": "oifname"}}, "lo", "!=")
+
+
+def chains_for(parts: Parts, needs: Needs) -> list[Chain]:
+    """Each chain comes before those that lead to it. Which chains there are does not depend on the IP versions."""
+    chains: list[Chain] = []
+    if parts.bypass:
+        rules = [rule for version in (4, 6) for rule in _bypass(version, needs)]
+        chains += [(f"bypass_{hook}", _hook("nat", hook, -101), rules) for hook in ("prerouting", "output")]
+    if parts.masquerade:
+        rules = [rule for version in (4, 6) for rule in _masquerade(version, needs)]
+        if not needs.is_listed:
+            rules += [_masquerade_all(version) for version in (4, 6)]
+            here = [_here(version) for version in (4, 6)]
+            chains += [(f"here_{hook}", _hook("filter", hook, -150), here) for hook in ("prerouting", "output")]
+        chains.append(("rewrite", {}, _rewrite()))
+        # Not "masquerade": that is a keyword, so a ruleset saved by `nft list ruleset` would not load.
+        chains.append(("masquerading", _hook("nat", "postrouting", 100), rules))
+        chains += _reply_chains(needs, has_guard=parts.guard)
+    if parts.masquerade and not parts.guard:
+        rules = [rule for version in (4, 6) for rule in _reroute(version, needs)]
+        chains.append(("reroute", _hook("route", "output", -97), rules))
+    if parts.guard:
+        chains.append(("guarded", {}, guarded(is_tracked=parts.masquerade)))
+        chains.append(("guard", _hook("filter", "input", 101), _guard(needs, corrects_replies=parts.masquerade)))
+    if parts.clamp:
+        rules = [rule for version in (4, 6) for rule in _clamp(version, needs, is_tracked=parts.masquerade)]
+        is_syn = _match({"&": [_payload("tcp", "flags"), {"|": ["syn", "ack"]}]}, "syn")
+        chains.append(("clamped", {}, rules))
+        # The loopback's MTU is more than an MSS can hold, which would give 536 (get_tcpmss in net/netfilter/nft_rt.c).
+        chains.append(
+            ("clamp", _hook("filter", "postrouting", -150), [("clamp", [is_syn, _LEAVES, {"jump": {"target": "clamped"}}])])
+        )
+    return chains
+
+
+def _hook(kind: str, hook: str, priority: int) -> dict[str, Any]:
+    return {"type": kind, "hook": hook, "prio": priority, "policy": "accept"}
+
+
+def _to_vip(version: int) -> dict[str, Any]:
+    return _match(destination_of(version), f"@vip{version}")
+
+
+def _to_shared(version: int) -> dict[str, Any]:
+    return _match({"concat": [destination_of(version), _L4, _payload("th", "dport")]}, f"@shared{version}")
+
+
+def _original(version: int) -> dict[str, Any]:
+    return {"ct": {"key": f"{_PROTOCOL[version]} daddr", "dir": "original"}}
+
+
+def _was_to_shared(version: int, protocol: str) -> list[Any]:
+    """The tool knows the type of conntrack's port only after a match of one protocol.
+
+    The rest of the rule must not read that protocol's header: a listing would then omit the match, and not load.
+    """
+    return [_match(_L4, protocol), _match({"concat": [_original(version), _L4, _ORIGINAL_PORT]}, f"@shared{version}")]
+
+
+def _bypass(version: int, needs: Needs) -> list[Rule]:
+    protocol = _PROTOCOL[version]
+    here = {"dnat": {"family": protocol, "addr": _payload(protocol, "daddr")}}
+    rules: list[Rule] = []
+    if version in needs.vip_versions:
+        rules.append((f"bypass: ipv{version}", [_to_vip(version), here]))
+    if version in needs.shared_versions:
+        rules.append((f"bypass: shared{version}", [_to_shared(version), here]))
+    return rules
+
+
+def _translated(version: int, needs: Needs) -> dict[str, list[Any]]:
+    """The matches, by name, for packets that were sent to a VIP, and that IPVS has given a backend's address."""
+    destination = destination_of(version)
+    matches: dict[str, list[Any]] = {}
+    if version in needs.vip_versions:
+        translated = _match(destination, f"@vip{version}", "!=")
+        matches[f"ipv{version}"] = [_match(_original(version), f"@vip{version}"), translated]
+    if version in needs.shared_versions:
+        moved = _match({"concat": [destination, _L4, _ORIGINAL_PORT]}, f"@shared{version}", "!=")
+        for protocol in PROTOCOL_NUMBERS.values():
+            matches[f"shared{version} {protocol}"] = [*_was_to_shared(version, protocol), moved]
+    return matches
+
+
+def _masquerade(version: int, needs: Needs) -> list[Rule]:
+    return [(f"masquerade: {name}", [*match, _REWRITE]) for name, match in _translated(version, needs).items()]
+
+
+def _rewrite() -> list[Rule]:
+    is_well_known = [_match(_L4, "udp"), _match(_payload("udp", "sport"), WELL_KNOWN_PORT_MAX, "<=")]
+    return [
+        ("rewrite: well-known port", [*is_well_known, {"masquerade": {"port": {"range": [1, 65535]}}}]),
+        ("rewrite: other port", [{"masquerade": None}]),
+    ]
+
+
+def _reply_chains(needs: Needs, *, has_guard: bool) -> list[Chain]:
+    chains: list[Chain] = []
+    for_replies: list[Rule] = []
+    for version in (4, 6):
+        name, source = f"replies_ipv{version}", _payload(_PROTOCOL[version], "saddr")
+        chains.append((name, {}, [_restore_source(version, protocol) for protocol in ("tcp", "udp")]))
+        restore = {"goto": {"target": name}}
+        if version in needs.vip_versions:
+            for_replies.append((f"replies: ipv{version}", [_match(source, f"@vip{version}"), restore]))
+        if version in needs.shared_versions:
+            service = {"concat": [source, _L4, _payload("th", "sport")]}
+            for_replies.append((f"replies: shared{version}", [_match(service, f"@shared{version}"), restore]))
+    for_all: list[Rule] = [("replies: not requests", [_match(_DIRECTION, "original"), {"accept": None}]), *for_replies]
+    if has_guard:
+        # Not "replies_input": that has a hook in version 0.7.0, so a saved ruleset would not load over the other's table.
+        chains.append(("replies_from_guard", {}, for_replies))
+    else:
+        chains.append(("replies_input", _hook("filter", "input", 102), for_all))
+    chains.append(("replies_postrouting", _hook("filter", "postrouting", 102), for_all))
+    return chains
+
+
+def _restore_source(version: int, protocol: str) -> Rule:
+    return f"replies: {protocol}", [
+        _match(_L4, protocol),
+        # With "th" for the protocol, the tool would not ask the kernel to adjust the checksum.
+        {"mangle": {"key": _payload(protocol, "sport"), "value": _ORIGINAL_PORT}},
+        {"mangle": {"key": _payload(_PROTOCOL[version], "saddr"), "value": _original(version)}},
+        {"accept": None},
+    ]
+
+
+def _reroute(version: int, needs: Needs) -> list[Rule]:
+    matches = _translated(version, needs)
+    change = {"mangle": {"key": _payload(_PROTOCOL[version], "dscp"), "value": _UNUSUAL_DSCP}}
+    return [(f"reroute: {name}", [_IS_OWN, _LEAVES, *match, _is_local("=="), change]) for name, match in matches.items()]
+
+
+def _clamp(version: int, needs: Needs, *, is_tracked: bool) -> list[Rule]:
+    has_vips, has_shared = version in needs.vip_versions, version in needs.shared_versions
+    matches: dict[str, list[Any]] = {}
+    if has_vips:
+        matches["routed"] = [_to_vip(version)]
+    if has_shared:
+        matches["routed shared"] = [_to_shared(version)]
+    if is_tracked:
+        if has_vips:
+            matches["vip"] = [_match(_original(version), f"@vip{version}")]
+        if has_shared:
+            matches["shared"] = _was_to_shared(version, "tcp")
+        if not needs.is_listed:
+            matches["all"] = _forwarded_by_ipvs(version)
+    if not is_tracked or not needs.is_listed:
+        matches["own"] = [_match({"meta": {"key": "nfproto"}}, f"ipv{version}"), _IS_OWN]
+    clamp = {"mangle": {"key": {"tcp option": {"name": "maxseg", "field": "size"}}, "value": {"rt": {"key": "mtu"}}}}
+    return [(f"clamp: {name} ipv{version}", [*match, clamp]) for name, match in matches.items()]
+
+
+def _is_local(operator: str) -> dict[str, Any]:
+    return _match({"fib": {"result": "type", "flags": ["daddr"]}}, "local", operator)
+
+
+def _here(version: int) -> Rule:
+    destination = destination_of(version)
+    return f"here: ipv{version}", [
+        _match({"meta": {"key": "nfproto"}}, f"ipv{version}"),
+        _match({"ct": {"key": "state"}}, "new", "in"),
+        _is_local("=="),
+        {"set": {"op": "update", "elem": destination, "set": f"@here{version}"}},
+    ]
+
+
+def _masquerade_all(version: int) -> Rule:
+    return f"masquerade: all of ipv{version}", [*_forwarded_by_ipvs(version), _REWRITE]
+
+
+def _forwarded_by_ipvs(version: int) -> list[Any]:
+    original = _original(version)
+    return [
+        _is_local("!="),
+        _match(original, f"@here{version}"),
+        _match(original, f"@others{version}", "!="),
+        _match({"&": [{"ct": {"key": "status"}}, "dnat"]}, "dnat", "!="),
+    ]
+
+
+def _guard(needs: Needs, *, corrects_replies: bool) -> list[Rule]:
+    rules: list[Rule] = []
+    if corrects_replies:  # a reply is always established or related, so the guard would let it pass
+        rules.append(("replies: input", [_match(_DIRECTION, "reply"), {"goto": {"target": "replies_from_guard"}}]))
+    rules.append(("guard: known", [_match({"ct": {"key": "state"}}, ["established", "related"], "in"), {"accept": None}]))
+    check = {"jump": {"target": "guarded"}}
+    return rules + [(f"guard: ipv{version}", [_to_vip(version), check]) for version in sorted(needs.vip_versions)]
+
+
+def _is_stray_heartbeat() -> list[Any]:
+    """An unbound SCTP socket of another node lists all its addresses, and so the VIPs, which this host takes for its own.
+
+    It would answer its own heartbeat to one with an ABORT, and so end the association (RFC 9260, section 8.4).
+    """
+    first_chunk = {"payload": {"base": "th", "offset": 96, "len": 8}}
+    return [
+        _IS_LOOPED,
+        _match(_L4, "sctp"),
+        _match(first_chunk, _SCTP_HEARTBEAT),
+        _match({"ct": {"key": "state"}}, "new", "in"),
+    ]
+
+
+def _untracked_replies(version: int) -> list[Rule]:
+    """Without masquerading, IPVS may keep its connections out of conntrack (ip_vs_notrack in include/net/ip_vs.h).
+
+    A reply to a client on this host is then known by its source. One from a routed server on this host never passes IPVS.
+    """
+    source = {"concat": [_payload(_PROTOCOL[version], "saddr"), _L4, _payload("th", "sport")]}
+    signs = {"untracked": _match({"ct": {"key": "state"}}, ["invalid", "untracked"], "in"), "looped": _IS_LOOPED}
+    from_service = [_match(source, f"@service{version}"), {"return": None}]
+    return [(f"guard: reply {name} ipv{version}", [sign, *from_service]) for name, sign in signs.items()]
+
+
+def guarded(*, is_tracked: bool) -> list[Rule]:
+    """The rules for a packet to a VIP's address that belongs to no known connection."""
+    rules: list[Rule] = [
+        ("guard: icmp", [_match(_L4, {"set": ["icmp", "ipv6-icmp"]}), {"return": None}]),
+        ("guard: cut", [_IS_LOOPED, _match({"meta": {"key": "mark"}}, RESET_MARK), {"return": None}]),
+        ("guard: heartbeat", [*_is_stray_heartbeat(), {"drop": None}]),
+    ]
+    for version in (4, 6):
+        concat = {"concat": [destination_of(version), _L4, _payload("th", "dport")]}
+        rules.append((f"guard: service{version}", [_match(concat, f"@service{version}"), {"return": None}]))
+        if not is_tracked:
+            rules += _untracked_replies(version)
+    rules.append(("guard: reset", [_match(_L4, "tcp"), {"reject": {"type": "tcp reset"}}]))
+    rules.append(("guard: reject", [{"reject": {"type": "icmpx", "expr": "port-unreachable"}}]))
+    return rules
