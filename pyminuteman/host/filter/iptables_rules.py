@@ -49,6 +49,8 @@ _NOT_IPVS: Final = "-m ipvs ! --ipvs -j RETURN"
 """The first rule, so that other connections skip the per-VIP rules."""
 _ALL: Final = f"-m ipvs --vdir ORIGINAL --vmethod MASQ -j {_REWRITE}"
 _PLAIN_MASQUERADE: Final = "-j MASQUERADE"
+_ALL_OF_OLDER: Final = _ALL.replace(f"-j {_REWRITE}", _PLAIN_MASQUERADE)
+"""No packet reaches it. Versions up to 0.9.0 know the catch-all only in this form, and would drop it after a downgrade."""
 _REWRITE_RULES: Final = (f"-p udp -m udp --sport 0:{WELL_KNOWN_PORT_MAX} -j MASQUERADE --to-ports 1-65535", _PLAIN_MASQUERADE)
 _ICMP: Final = {4: ("icmp", "icmp-port-unreachable"), 6: ("ipv6-icmp", "icmp6-port-unreachable")}
 
@@ -106,7 +108,7 @@ def _masquerade_rules(version: int, content: Listed) -> list[str]:
     shared = [_shared_rule(port) for port in sorted(content.shared) if family_of(port.address) == version]
     if content.all_but is None:
         return [_NOT_IPVS, *map(_masquerade_rule, vips), *shared]
-    return [*shared, *map(_others_rule, others), _ALL]
+    return [*shared, *map(_others_rule, others), _ALL, _ALL_OF_OLDER]
 
 
 def _address_rules(address: str, parts: Parts) -> list[tuple[str, str, str]]:
@@ -211,7 +213,7 @@ def probe(version: int, parts: Parts) -> tuple[str, str]:
     _, unreachable = _ICMP[version]
     rules = {}
     if parts.masquerade or parts.bypass:
-        rules["nat"] = _ALL.replace(_REWRITE, "MASQUERADE") if parts.masquerade else f"{_REMARK} -j ACCEPT"
+        rules["nat"] = _ALL_OF_OLDER if parts.masquerade else f"{_REMARK} -j ACCEPT"
     if parts.guard:
         rules["filter"] = f"{_NEW_CONNECTION} {_REMARK} -j REJECT --reject-with {unreachable}"
     add = {table: [f":{PROBE_CHAIN} - [0:0]", f"-A {PROBE_CHAIN} {rule}"] for table, rule in rules.items()}
@@ -267,6 +269,8 @@ def _brought_up_to_date(saved: SavedRules) -> SavedRules:
     nat, filters = dict(saved.get("nat", {})), dict(saved.get("filter", {}))
     if _MASQUERADE in nat and not any(rule.endswith(_REWRITE) for rule in nat[_MASQUERADE]):
         nat[_MASQUERADE] = [rule.replace(_PLAIN_MASQUERADE, f"-j {_REWRITE}") for rule in nat[_MASQUERADE]]
+        if _ALL in map(without_implied, nat[_MASQUERADE]):
+            nat[_MASQUERADE].append(_ALL_OF_OLDER)
         nat[_REWRITE] = list(_REWRITE_RULES)
     if _SERVICES in filters:
         filters[_SERVICES] = [*map(_heartbeat_rule, _lacking_heartbeat_rule(filters[_SERVICES])), *filters[_SERVICES]]
@@ -279,7 +283,7 @@ def _is_masquerade_whole(version: int, saved: SavedRules) -> bool:
         return False
     there = [without_implied(rule) for rule in saved["nat"][_MASQUERADE]]
     wanted = _masquerade_rules(version, listed(saved))
-    return sorted(there) == sorted(wanted) and (there[0] == _NOT_IPVS or there[-1] == _ALL)
+    return sorted(there) == sorted(wanted) and (there[0] == _NOT_IPVS or there[-2:] == [_ALL, _ALL_OF_OLDER])
 
 
 def without_implied(rule: str) -> str:

@@ -84,9 +84,10 @@ def test_only_vips_are_masqueraded() -> None:
 
 def test_without_a_daemon_all_but_foreign_services_are_masqueraded() -> None:
     unlisted = Listed(WANTED.addresses, all_but=frozenset({"12.0.0.1", "fd02::1"}))
-    every = "-m ipvs --vdir ORIGINAL --vmethod MASQ -j MINUTEMAN-REWRITE"
-    assert masquerade(4, unlisted) == ["-m ipvs --vaddr 12.0.0.1 -j RETURN", every]
-    assert masquerade(6, unlisted) == ["-m ipvs --vaddr fd02::1 -j RETURN", every]
+    # 0.9.0 looks for the second form.
+    every = [f"-m ipvs --vdir ORIGINAL --vmethod MASQ -j {target}" for target in ("MINUTEMAN-REWRITE", "MASQUERADE")]
+    assert masquerade(4, unlisted) == ["-m ipvs --vaddr 12.0.0.1 -j RETURN", *every]
+    assert masquerade(6, unlisted) == ["-m ipvs --vaddr fd02::1 -j RETURN", *every]
 
 
 @pytest.mark.parametrize("rule", ["-m ipvs --ipvs --vdir ORIGINAL", "-m ipvs --vdir ORIGINAL"])
