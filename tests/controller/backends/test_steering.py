@@ -110,7 +110,12 @@ def test_a_routed_server_does_not_wait_if_nodes_would_send_its_clients_to_each_o
 
 @pytest.mark.parametrize(
     ("settings", "weight"),
-    [({"forward": ForwardingMethod.ROUTE}, 1), ({}, 0), ({"forward": ForwardingMethod.ROUTE, "when_all_fail": "refuse"}, 0)],
+    [
+        ({"forward": ForwardingMethod.ROUTE}, 1),
+        ({}, 0),
+        ({"forward": ForwardingMethod.ROUTE, "when_all_fail": "refuse"}, 0),
+        ({"forward": ForwardingMethod.ROUTE, "prefer": "host"}, 0),
+    ],
 )
 def test_a_nodes_server_in_a_new_vip_waits_for_a_default_http_check_unless_clients_would_bounce(settings, weight) -> None:
     host = Watcher(default="http:/")
