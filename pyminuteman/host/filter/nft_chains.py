@@ -54,6 +54,7 @@ from pyminuteman.host.filter.sets import RESET_MARK, WELL_KNOWN_PORT_MAX, Listed
 _PROTOCOL: Final = {4: "ip", 6: "ip6"}
 _UNUSUAL_DSCP: Final = 0b000011
 """It is for local use (RFC 2474, section 6), so a client's packet does not have it already."""
+_FIRST_UNPRIVILEGED_PORT: Final = 1024
 _SCTP_HEARTBEAT: Final = 4
 """The type of that chunk (RFC 9260, section 3.2)."""
 PROTOCOL_NUMBERS: Final = {6: "tcp", 17: "udp", 132: "sctp"}
@@ -315,7 +316,8 @@ def _untracked_replies(version: int) -> list[Rule]:
     """
     source = {"concat": [_payload(_PROTOCOL[version], "saddr"), _L4, _payload("th", "sport")]}
     signs = {"untracked": _match({"ct": {"key": "state"}}, ["invalid", "untracked"], "in"), "looped": _IS_LOOPED}
-    from_service = [_match(source, f"@service{version}"), {"return": None}]
+    to_client = _match(_payload("th", "dport"), _FIRST_UNPRIVILEGED_PORT, ">=")  # a forged source opens no privileged port
+    from_service = [_match(source, f"@service{version}"), to_client, {"return": None}]
     return [(f"guard: reply {name} ipv{version}", [sign, *from_service]) for name, sign in signs.items()]
 
 
