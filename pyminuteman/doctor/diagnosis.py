@@ -184,6 +184,8 @@ def _beside_daemon(port: Finding, options: HostCheckOptions) -> Finding:
 
 def _host(options: HostCheckOptions) -> Iterator[Finding]:
     with HostSetup(options.host, netns=options.netns, journal=options.journal(looking=True)) as setup:
+        if not options.is_alone():
+            setup.expect_daemon()
         yield from (findings := setup.check())
         if _has_firewall_rules(findings) and options.is_alone() and (finding := setup.check_masquerade()):
             yield finding
@@ -220,6 +222,8 @@ def fix(patient: HostCheckOptions) -> list[str]:
     _fix_files(patient, before)
     done += [f"{identity}: fixed" for identity in sorted(before)]
     with HostSetup(patient.host, netns=patient.netns, journal=patient.journal()) as setup:
+        if not patient.is_alone():
+            setup.expect_daemon()
         wrong = [finding for finding in setup.check() if not finding.ok and finding.fixable]
         after = {finding.id: finding for finding in setup.set_up()}
         done += [f"{finding.id}: {after[finding.id].what}" for finding in wrong]

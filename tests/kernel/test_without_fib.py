@@ -11,7 +11,11 @@ import pytest
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import NftEngine
 from pyminuteman.host.filter.sets import Listed, Parts
+from pyminuteman.host.journal import Journal
+from pyminuteman.host.options import HostSettings
+from pyminuteman.host.setup import HostSetup
 from tests.support.forwarding import MASQUERADE
+from tests.support.host_namespaces import own_namespace
 from tests.support.packet_filters import require_nftables
 from tests.support.sites.every_path import HOST, SetUp, Site, ask
 
@@ -46,3 +50,7 @@ def test_only_the_standbys_own_backends_are_lost_and_the_status_names_the_module
 
     with pytest.raises(HostSetupError, match="modprobe nft_fib_inet"):
         NftEngine().install(Listed(all_but=frozenset()), Parts())
+
+    with own_namespace(), HostSetup(HostSettings(guard=False), journal=Journal(tmp_path)) as alone:
+        alone.set_up()
+        assert alone.masquerade_unlisted(), "without a daemon, iptables is used"

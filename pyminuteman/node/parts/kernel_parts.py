@@ -88,6 +88,7 @@ def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, spec: N
     setup = None
     if host.setup:
         setup = HostSetup(inside, netns=spec.path, journal=NamespaceJournal(spec.ledger.with_suffix(".journal")))
+        setup.expect_daemon()
 
     kept = reconciler(
         config,

@@ -157,6 +157,7 @@ async def set_up_host(request: Request, host: Host, stack: AsyncExitStack) -> Ho
     if host.journal is None:
         return None
     setup = stack.enter_context(HostSetup(kernel_parts.host_settings(request.config), journal=host.journal))
+    setup.expect_daemon()
     try:
         findings = await trio.to_thread.run_sync(setup.set_up)
     except HostSetupError as error:
