@@ -185,6 +185,8 @@ class Site:
 
     def __init__(self, set_up: SetUp, directory: Path, stack: ExitStack) -> None:
         self.set_up, self._stack = set_up, stack
+        self.vips = VIPS
+        """Those that have clients."""
         self.vip_addresses = _IN_THEIR_OWN_RANGE if set_up.announce in {"address", "route"} else _ON_THE_LAN
         self.cluster = stack.enter_context(DaemonCluster(len(MACHINES), directory, ipv6=True))
         self._wire()
@@ -334,7 +336,7 @@ class Site:
         return ["host"] if self.set_up.announce == "standby" else list(CLIENTS)
 
     def ways(self) -> Iterator[Way]:
-        for vip in VIPS:
+        for vip in self.vips:
             yield from (Way(client, vip) for client in self.clients())
             if vip.host_port:
                 yield from (Way(client, vip, is_through_port=True) for client in CLIENTS)
