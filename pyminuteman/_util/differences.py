@@ -21,11 +21,13 @@ def differences(before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V]
     """The items that are new or have another value, in the order of ``after``, and the keys that have gone."""
     if before == after:
         return {}, []  # the usual case, in one pass instead of four
+    if not before:
+        return dict(after), []
     # This puts the old values into the order of the new ones, and the keys that have gone behind them.
     aligned = dict.fromkeys(after, _MISSING)
     aligned.update(before)
-    replaced = compress(after.items(), map(is_not, after.values(), aligned.values()))
-    changed = {key: value for key, value in replaced if aligned[key] != value}
+    replaced = compress(zip(after.items(), aligned.values(), strict=False), map(is_not, after.values(), aligned.values()))
+    changed = {key: value for (key, value), old in replaced if old is _MISSING or old != value}
     return changed, list(islice(aligned, len(after), None))
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Collection, Iterator
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Collection
+from itertools import chain, filterfalse
+from operator import itemgetter
 from typing import Final
 
 _BLOCK: Final = 512
-_MANY: Final = 8
-"""When more than an eighth of the keys change, sorting from scratch is cheaper."""
+_MANY: Final = 16
+"""When more than a sixteenth of the keys change, sorting from scratch is cheaper."""
 
 
 class SortedKeys:
@@ -27,22 +29,22 @@ class SortedKeys:
         self._count += len(new) - len(gone)
         if _MANY * (len(new) + len(gone)) > self._count:
             left = set(gone)
-            self._fill(sorted([*(key for block in self._blocks for key in block if key not in left), *new]))
+            self._fill(sorted([*filterfalse(left.__contains__, chain.from_iterable(self._blocks)), *new]))
             return
         for key in gone:
             self._remove(key)
         for key in new:
             self._add(key)
 
-    def with_prefix(self, prefix: str) -> Iterator[str]:
-        """Yield the keys that start with ``prefix``, in order."""
-        first = bisect_left(self._lasts, prefix)
-        for at in range(first, len(self._blocks)):
-            block = self._blocks[at]
-            for place in range(bisect_left(block, prefix) if at == first else 0, len(block)):
-                if not block[place].startswith(prefix):
-                    return
-                yield block[place]
+    def with_prefix(self, prefix: str) -> list[str]:
+        """The keys that start with ``prefix``, in order."""
+        found: list[str] = []
+        for block in self._blocks[bisect_left(self._lasts, prefix) :]:
+            end = bisect_right(block, prefix, key=itemgetter(slice(len(prefix))))
+            found += block[bisect_left(block, prefix) : end]
+            if end < len(block):
+                break
+        return found
 
     def _fill(self, keys: list[str]) -> None:
         self._blocks = [keys[at : at + _BLOCK] for at in range(0, len(keys), _BLOCK)]

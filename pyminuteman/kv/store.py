@@ -103,10 +103,10 @@ def check_own_changes(changes: Mapping[str, bytes | None], own: Collection[str],
     more = 0
     for key, value in changes.items():
         check_key(key)
-        if value is not None:
+        if value is not None and type(value) is not bytes:  # the error's text is made only if it may be needed
             check_bytes(f"the value of {key}", value)
-            if len(value) > limits.value_max_bytes:
-                raise ValueTooLarge(f"{key}: {len(value)} bytes; the limit is {limits.value_max_bytes}")
+        if value is not None and len(value) > limits.value_max_bytes:
+            raise ValueTooLarge(f"{key}: {len(value)} bytes; the limit is {limits.value_max_bytes}")
         more += (value is not None) - (key in own)
     if more > 0 and len(own) + more > limits.own_keys_max:
         raise TooManyKeys(f"this node would have {len(own) + more} keys; the limit is {limits.own_keys_max}")

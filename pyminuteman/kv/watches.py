@@ -29,7 +29,7 @@ class Watch(AsyncIterator[Changes]):
         if self._everything:
             return False
         prefix = self._prefix
-        self._own.update(key for key in own if key.startswith(prefix))
+        self._own.update([key for key in own if key.startswith(prefix)])
         self._shared.update(key for key in shared if key.name.startswith(prefix))
         overflow = len(self._own) + len(self._shared) > self._max_keys
         if overflow:

@@ -22,7 +22,7 @@ Needs httpx2, from the extra ``etcd``.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random
@@ -156,6 +156,14 @@ class EtcdStore:
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
         return self._home.locked(lambda: self._index.get_all(key))
+
+    def get_each(self, keys: Iterable[str]) -> list[Mapping[NodeId, bytes]]:
+        """Internal. Like :meth:`get_all` for many keys."""
+        return self._home.locked(lambda: [self._index.get_all(key) for key in keys])
+
+    def keys(self, prefix: str) -> list[str]:
+        """Internal. The keys of :meth:`entries`."""
+        return self._home.locked(lambda: self._index.keys(prefix))
 
     def entries(self, prefix: str = "") -> list[Entry]:
         return self._home.locked(lambda: self._index.entries(prefix))

@@ -138,6 +138,9 @@ class StoreIndex:
     def get_all(self, key: str) -> dict[NodeId, bytes]:
         return dict(sorted(self._own.get(key, {}).items()))
 
+    def keys(self, prefix: str) -> list[str]:
+        return self._order.with_prefix(prefix)
+
     def entries(self, prefix: str) -> list[Entry]:
         keys = self._order.with_prefix(prefix)
         return [Entry(key, owner, value) for key in keys for owner, value in sorted(self._own[key].items())]

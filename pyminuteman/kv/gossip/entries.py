@@ -129,8 +129,8 @@ class Log:
 
     def begin(self, entries: Iterable[tuple[str, bytes]]) -> None:
         """Write the epoch's initial entries and set the base after them."""
-        self._versions.add(0, 1)
-        self.write(entries)
+        self.entries = {key: (version, value) for version, (key, value) in enumerate(entries, start=2)}
+        self._versions.add(0, 1 + len(self.entries))
         self.base = self.version
 
     # -- replication ---------------------------------------------------------------------------------------------------

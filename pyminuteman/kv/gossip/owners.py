@@ -5,7 +5,7 @@ Each owner has at most one visible log and one pending log. A new epoch, or a lo
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final, NamedTuple
@@ -18,6 +18,7 @@ from pyminuteman.kv.sorted_keys import SortedKeys
 from pyminuteman.kv.store import Entry
 
 _ROW: Final = Struct(">16sQQ")
+_NOBODY: Final[dict[NodeId, bytes]] = {}
 
 
 class StoredLog(NamedTuple):
@@ -61,6 +62,7 @@ class OwnerTable:
         self._entries_max = entries_max
         self._owners: dict[NodeId, _Owner] = {}
         self._by_key: dict[str, dict[NodeId, bytes]] = {}
+        """A dict with one owner is never changed. So readers may keep it, and keys with equal values share it."""
         self._unsorted: set[str] = set()
         """The keys whose owners may be out of order."""
         self._order = SortedKeys()
@@ -87,6 +89,13 @@ class OwnerTable:
             self._by_key[key] = dict(sorted(self._by_key[key].items()))
             self._unsorted.discard(key)  # last, because the caller may be interrupted
         return self._by_key.get(key, {}).copy()
+
+    def get_each(self, keys: Iterable[str]) -> list[Mapping[NodeId, bytes]]:
+        found = [self._by_key.get(key, _NOBODY) for key in keys]
+        return [values if len(values) <= 1 else values.copy() for values in found]
+
+    def keys(self, prefix: str) -> list[str]:
+        return self._order.with_prefix(prefix)
 
     def entries(self, prefix: str) -> list[Entry]:
         found = []
@@ -195,8 +204,8 @@ class OwnerTable:
                 taken.append(StoredLog(owner, 0, 0, 0, True, (), ()))
                 continue
             named = log.entries if keys is None else [key for key in keys if key in log.entries]
-            gone = () if keys is None else tuple(key for key in keys if key not in log.entries)
-            puts = tuple((key, *log.entries[key]) for key in named)
+            gone = () if keys is None else tuple(keys.difference(log.entries))
+            puts = tuple([(key, *log.entries[key]) for key in sorted(named)])  # in the order of the database's index
             taken.append(StoredLog(owner, log.epoch, log.base, log.version, keys is None, puts, gone))
         self.unstored = later
         return taken
@@ -233,7 +242,7 @@ class OwnerTable:
         held.shown = log
         after = log.entries if log is not None else {}
         changed = {key for key, (_, value) in after.items() if before.get(key, (0, None))[1] != value}
-        changed.update(key for key in before if key not in after)
+        changed.update(before.keys() - after.keys())
         self._index(owner, log, changed)
         self.unstored[owner] = None
 
@@ -245,27 +254,33 @@ class OwnerTable:
             stored |= keys
         self.changed |= keys
         new, gone = [], []
+        alone: dict[bytes, dict[NodeId, bytes]] = {}
         for key in keys:
-            entry = entries.get(key)
-            values = self._by_key.get(key)
-            if entry is not None:
-                if values is None:
-                    values = self._by_key[key] = {}
-                    new.append(key)
-                elif owner not in values:
-                    self._unsorted.add(key)
-                self.count += owner not in values
-                values[owner] = entry[1]
+            entry, values = entries.get(key), self._by_key.get(key, _NOBODY)
+            self.count += (entry is not None) - (owner in values)
+            if len(values) > (owner in values):  # others have the key too
+                self._index_beside_others(key, owner, None if entry is None else entry[1])
+            elif entry is None:
+                del self._by_key[key]
+                self._unsorted.discard(key)
+                gone.append(key)
             else:
-                values = self._by_key[key]
-                del values[owner]
-                self.count -= 1
+                self._by_key[key] = alone.setdefault(entry[1], {owner: entry[1]})
                 if not values:
-                    del self._by_key[key]
-                    self._unsorted.discard(key)
-                    gone.append(key)
+                    new.append(key)
         self._order.change(new, gone)
         assert self.count >= len(self._by_key), "each key has an entry"
+
+    def _index_beside_others(self, key: str, owner: NodeId, value: bytes | None) -> None:
+        values = self._by_key[key]
+        if len(values) == 1:
+            values = self._by_key[key] = values.copy()
+        if value is None:
+            del values[owner]
+            return
+        if owner not in values:
+            self._unsorted.add(key)
+        values[owner] = value
 
     def _rehash(self, owner: NodeId, held: _Owner) -> None:
         log = held.newest

@@ -20,6 +20,7 @@ import shutil
 import sqlite3
 import tempfile
 from collections.abc import Iterable
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
@@ -39,6 +40,8 @@ SCHEMA_VERSION: Final = 1
 _APPLICATION_ID: Final = 0x4D4D4B56
 """The magic number in the file's header: "MMKV"."""
 _BUSY_SECONDS: Final = 5.0
+_ROWS_AT_ONCE: Final = 300
+"""Each statement gives up the interpreter's lock, which a busy loop then keeps for 5 ms. Old SQLite takes 999 values."""
 _MEMORY: Final = "/dev/shm"  # noqa: S108 - a directory of its own is made there, for this user alone
 _SCHEMA: Final = """
 CREATE TABLE owners (owner BLOB PRIMARY KEY, epoch INTEGER NOT NULL, base INTEGER NOT NULL, version INTEGER NOT NULL) \
@@ -265,7 +268,10 @@ def _write_logs(connection: sqlite3.Connection, logs: Iterable[StoredLog]) -> No
             execute("REPLACE INTO owners VALUES (?, ?, ?, ?)", (log.owner, log.epoch, log.base, log.version))
         else:
             execute("DELETE FROM owners WHERE owner = ?", (log.owner,))
-        executemany("REPLACE INTO entries VALUES (?, ?, ?, ?)", ((log.owner, *put) for put in log.puts))
+        for at in range(0, len(log.puts), _ROWS_AT_ONCE):
+            puts = log.puts[at : at + _ROWS_AT_ONCE]
+            rows = ", ".join(["(?1, ?, ?, ?)"] * len(puts))
+            execute(f"REPLACE INTO entries VALUES {rows}", (log.owner, *chain.from_iterable(puts)))  # noqa: S608 - only marks
         executemany("DELETE FROM entries WHERE owner = ? AND key = ?", ((log.owner, key) for key in log.deletes))
 
 

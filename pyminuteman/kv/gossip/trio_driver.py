@@ -154,6 +154,14 @@ class GossipStore:
     def get_all(self, key: str) -> dict[NodeId, bytes]:
         return self._home.locked(lambda: self._replica.owners.get_all(key))
 
+    def get_each(self, keys: Iterable[str]) -> list[Mapping[NodeId, bytes]]:
+        """Internal. Like :meth:`get_all` for many keys. The results must not be changed, and their owners are in no order."""
+        return self._home.locked(lambda: self._replica.owners.get_each(keys))
+
+    def keys(self, prefix: str) -> list[str]:
+        """Internal. The keys of :meth:`entries`."""
+        return self._home.locked(lambda: self._replica.owners.keys(prefix))
+
     def entries(self, prefix: str = "") -> list[Entry]:
         return self._home.locked(lambda: self._replica.owners.entries(prefix))
 
