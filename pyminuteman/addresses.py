@@ -57,7 +57,7 @@ def canonical_address(address: Address) -> str:
     Raises:
         ValueError: Not an IP address.
     """
-    return _shared_address(parse_address(address)[1])
+    return _shared_address(*parse_address(address))
 
 
 def address_family(address: str) -> int:
@@ -70,7 +70,7 @@ def format_address(packed: bytes) -> str:
     return inet_ntop(IPV4 if len(packed) == 4 else IPV6, packed)  # noqa: PLR2004 - the size of an IPv4 address
 
 
-_shared_address: Final = lru_cache(maxsize=1024)(format_address)
+_shared_address: Final = lru_cache(maxsize=1024)(inet_ntop)
 """Cached, so that the backends of a host share one string for its address."""
 
 

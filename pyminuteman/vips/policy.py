@@ -53,6 +53,14 @@ class Networks:
         family, value = _number(address)
         return any(value >> shift == bits for shift, bits in self._by_family[family])
 
+    def first_octets(self) -> set[str]:
+        """Internal. The numbers that its IPv4 addresses begin with."""
+        octets: set[int] = set()
+        for shift, bits in self._by_family[IPV4]:
+            first, last = bits << shift, ((bits + 1) << shift) - 1
+            octets.update(range(first >> 24, (last >> 24) + 1))
+        return set(map(str, octets))
+
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Networks) and self._by_family == other._by_family
 
@@ -75,6 +83,7 @@ NEVER: Final = (
     ("an IPv4 address written as an IPv6 one", Networks("::ffff:0:0/96")),
 )
 """Networks forbidden to VIPs and backends, with their descriptions."""
+_NEVER_BEGINS: Final = frozenset().union(*(networks.first_octets() for _, networks in NEVER))
 GUARDED_PORTS: Final = frozenset({22, 61420})
 """Host ports that by default no backend may use: SSH and gossip."""
 
@@ -230,12 +239,13 @@ class Policy:
 
     def depends_on_hosts(self, claim: Claim, addresses: Collection[str]) -> bool:
         """Whether the verdict on a claim depends on these addresses being hosts."""
-        guarded = self.guarded_ports
-        return claim.vip.key.host in addresses or any(
-            place is not None and place.port in guarded and place.address in addresses
-            for backend in claim.vip.backends
-            for place in (backend.key, backend.local)
-        )
+        if claim.vip.key.host in addresses:
+            return True
+        for backend in claim.vip.backends:
+            for place in backend.key, backend.local:
+                if place is not None and place.port in self.guarded_ports and place.address in addresses:
+                    return True
+        return False
 
     def _rule(self, claim: Claim) -> Rule | None:
         return next((rule for rule in self.rules if rule.fits(claim)), None)
@@ -279,14 +289,18 @@ class Policy:
                 return RefusalReason.DENIED_BACKEND, kind
             if place.port in self.guarded_ports and (place.address in hosts or place.address == backend.agent):
                 return RefusalReason.GUARDED_PORT, f"port {place.port} of {place.address}"
-            allowed = rule is not None and place.address in rule.backend_networks
-            if not allowed and place.address not in claim.vouched:
+            if place.address in claim.vouched:
+                continue
+            if rule is None or place.address not in rule.backend_networks:
                 return RefusalReason.BACKEND, place.address
         return None
 
     def _denied(self, address: str) -> str:
         """The description of a denied address; empty if it is allowed."""
-        return forbidden_kind(address) or ("denied by the policy" if self.denied.texts and address in self.denied else "")
+        may_be_forbidden = ":" in address or address.partition(".")[0] in _NEVER_BEGINS  # far cheaper than parsing it
+        if may_be_forbidden and (kind := forbidden_kind(address)):
+            return kind
+        return "denied by the policy" if self.denied.texts and address in self.denied else ""
 
 
 @lru_cache(maxsize=4096)

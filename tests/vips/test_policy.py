@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_network
 from itertools import permutations
 from typing import Any
 
@@ -11,7 +12,7 @@ from hypothesis import strategies as st
 
 from pyminuteman.vips.claims import Claim, order_of_new_claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
-from pyminuteman.vips.policy import InvalidPolicyError, Networks, Policy, RefusalReason, Rule, place_of
+from pyminuteman.vips.policy import NEVER, InvalidPolicyError, Networks, Policy, RefusalReason, Rule, forbidden_kind, place_of
 
 HOSTS = {"10.0.0.1", "10.0.0.2", "2001:db8::1"}
 FOO = VIPName("/foo", "marathon")
@@ -317,3 +318,11 @@ def test_the_verdict_is_the_same_in_any_order_and_accounts_for_every_claim(claim
     piecewise = [policy.judge(by_place[place], HOSTS) for place in sorted(by_place)]
     assert judgement.accepted == tuple(claim for part in piecewise for claim in part.accepted)
     assert judgement.refusals == tuple(refusal for part in piecewise for refusal in part.refusals)
+
+
+def test_the_quick_look_at_a_backend_refuses_what_parsing_refuses() -> None:
+    edges = {str(ip_network(text)[at]) for _, networks in NEVER for text in networks.texts if ":" not in text for at in (0, -1)}
+    addresses = edges | {f"{first}.{second}.0.1" for first in range(256) for second in (0, 254)} | {"fe80::1", "fd00::1"}
+    for address in addresses - {"0.0.0.0"}:  # noqa: S104 - no backend can have it
+        refusals = OPEN.judge([claim("11.0.0.2", Backend(address, 80))]).refusals
+        assert bool(refusals) == bool(forbidden_kind(address)), address
