@@ -11,8 +11,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from itertools import chain, groupby
+from itertools import chain, groupby, islice
 from operator import sub
 from typing import Final
 
@@ -24,7 +23,7 @@ from pyminuteman.controller.claims.own import ClaimEntries
 from pyminuteman.controller.claims.room import Room, head_key, reserve_of
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.kv.errors import InvalidKeyError, StoreError, StoreLimitError, TooManyKeys
-from pyminuteman.kv.store import Store
+from pyminuteman.kv.store import Changes, Store
 
 _RETRY_SECONDS: Final = 5.0
 _FULL_RETRY_SECONDS: Final = 60.0
@@ -51,6 +50,7 @@ class Publisher:
         self._is_known = False
         """Whether ``_before`` matches the store, which saves re-reading some twenty thousand entries."""
         self._gone: list[str] = []
+        self._is_in_parts = False
         self._refused: dict[str, str] = {}
         self._headless: set[str] = set()
         self._full = ""
@@ -74,6 +74,12 @@ class Publisher:
         self._nearest_limit = min(rooms, key=lambda name: sub(*rooms[name]))
         size, reserve = rooms[self._nearest_limit]
         return claims._replace(entries=self._room.fit(claims.entries, self._before, size - others, reserve))
+
+    def is_writing(self, changes: Changes) -> bool:
+        """Whether these changes are only parts of a publication that is still under way."""
+        if changes.everything or changes.shared:
+            return False
+        return self._is_in_parts and changes.own <= self.touched
 
     def has_room_for(self, entries: int, nodes: int) -> bool:
         """Whether so many entries fit below both caps, as of the last :meth:`fit`."""
@@ -111,12 +117,14 @@ class Publisher:
         self.touched = frozenset(changed).union(self._gone)
         self._refused, self._headless, self._full = {}, set(), ""
         try:
-            await self._publish_changed(list(changed.items()))
+            await self._publish_changed(changed)
         except StoreError as error:
             if str(error) != self._reported_error:
                 self._reported_error = str(error)
                 self._emit("refused", f"the claims of this node are not published: {error}", {"error": str(error)})
             return _RETRY_SECONDS
+        finally:
+            self._is_in_parts = False
         self._reported_error = ""
         if not self._refused:
             self._before, self._is_known = entries, True
@@ -129,17 +137,25 @@ class Publisher:
         await trio.lowlevel.checkpoint()
         return _FULL_RETRY_SECONDS if limit == "entries_max" else None
 
-    async def _publish_changed(self, changed: Sequence[_Entry]) -> None:
-        if len(changed) + len(self._gone) <= _ENTRIES_AT_ONCE:
-            with suppress(InvalidKeyError, StoreLimitError):
-                await self._store.change_own({**dict(changed), **dict.fromkeys(self._gone)})
-                return
-        turn = TimeSlice()
-        for at in range(0, len(changed), _ENTRIES_AT_ONCE):
-            groups = groupby(changed[at : at + _ENTRIES_AT_ONCE], lambda entry: head_key(entry[0]))
-            await self._publish_groups([list(group) for _, group in groups])
+    async def _publish_changed(self, changed: Mapping[str, bytes]) -> None:
+        if len(changed) + len(self._gone) <= _ENTRIES_AT_ONCE and await self._try({**changed, **dict.fromkeys(self._gone)}):
+            return
+        self._is_in_parts = True
+        turn, waiting = TimeSlice(), iter(changed.items())
+        while part := dict(islice(waiting, _ENTRIES_AT_ONCE)):
+            if self._refused or not await self._try(part):
+                groups = groupby(part.items(), lambda entry: head_key(entry[0]))
+                await self._publish_groups([list(group) for _, group in groups])
             await turn.pause_if_over()
         await self._delete_gone()
+
+    async def _try(self, changes: Mapping[str, bytes | None]) -> bool:
+        """Make all these changes, or none if the store refuses one."""
+        try:
+            await self._store.change_own(changes)
+        except (InvalidKeyError, StoreLimitError):
+            return False
+        return True
 
     async def _delete_gone(self) -> None:
         gone, self._gone = self._gone, []
@@ -170,13 +186,11 @@ class Publisher:
         """Make room by deleting. A VIP loses its old backends in the write that adds its new ones, if that is enough."""
         heads = {head_key(group[0][0]) for group in groups}
         old = dict.fromkeys(key for key in self._gone if head_key(key) in heads)
-        try:
-            await self._store.change_own({**dict(chain.from_iterable(groups)), **old})
-        except (InvalidKeyError, StoreLimitError):
+        if await self._try({**dict(chain.from_iterable(groups)), **old}):
+            self._gone = [key for key in self._gone if key not in old]
+        else:
             await self._delete_gone()
             await self._publish_groups(groups)
-        else:
-            self._gone = [key for key in self._gone if key not in old]
 
     def _worth_trying(self, groups: Sequence[_Group]) -> Sequence[_Group]:
         """Drop backends of refused heads and, if the store is full, all new entries."""

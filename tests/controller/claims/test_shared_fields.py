@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import fields, replace
+from random import Random
 
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claims.entries import ClaimTable, encode
-from pyminuteman.ipvs import ForwardingMethod, Persistence, ServiceFlags
+from pyminuteman.controller.claims.entries import ClaimTable, encode, fits_its_entry
+from pyminuteman.ipvs import ForwardingMethod, Persistence, Protocol, ServiceFlags
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
 
@@ -64,3 +65,40 @@ def test_a_setting_arrives(name):
 
 def test_all_fields_arrive_together():
     assert_arrives(Backend(**OF_BACKEND), VIPSettings(**OF_SETTINGS))
+
+
+OF_ALL_FIELDS = OF_BACKEND | {"container_address": "172.17.0.2", "published_ports": frozenset({(Protocol.TCP, 81)})}
+
+
+def some_claim(dice):
+    """A field without a sample is an error here, so a new one cannot slip past the shortcut."""
+    backends = []
+    for number in range(1, dice.randrange(2, 6)):
+        chosen = {field.name: OF_ALL_FIELDS[field.name] for field in fields(Backend) if field.init and dice.random() < 0.2}
+        backends.append(replace(PLAIN, **chosen | {"address": f"10.0.0.{number}"}))
+    known = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.9", "172.17.0.2"]
+    return Claim(VIP.tcp("198.18.0.1", 80, backends), vouched=frozenset(dice.sample(known, dice.randrange(6))))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_node_that_skips_decoding_has_the_claims_of_one_that_decodes(seed):
+    dice, owner = Random(seed), NodeId(b"1" * 16)  # noqa: S311 - dice that a seed replays
+    skipped = 0
+    for _ in range(200):
+        encoder, decoder, claim = ClaimTable(), ClaimTable(), some_claim(dice)
+        entries = encode([claim], encoder.just_encoded)
+        if dice.random() < 0.3:  # the store still has what this node said before
+            entries = encode([some_claim(dice)])
+        encoder.update_all(owner, entries)
+        decoder.update_all(owner, entries)
+        assert encoder.all() == decoder.all()
+        skipped += sum(ours is theirs for ours, theirs in zip(encoder.all()[0].vip.backends, claim.vip.backends, strict=False))
+    assert skipped > 50
+
+
+def test_a_backend_of_a_programs_own_class_is_decoded():
+    class Tagged(Backend):
+        pass
+
+    assert fits_its_entry(PLAIN)
+    assert not fits_its_entry(Tagged("10.0.0.5", 80))
