@@ -73,6 +73,8 @@ static bool is_expected(const struct pmm_routine *routine, const struct pmm_resu
 {
 	if (routine->interval <= 0 || result->outcome != routine->outcome)
 		return false;
+	if (routine->limit && result->counted == routine->limit)
+		return false;
 	if (result->delay > routine->delay_max)
 		return false;
 	return routine->took_min <= result->took && result->took <= routine->took_max;
@@ -84,12 +86,16 @@ static void conclude(struct pmm_checks *c, struct pmm_check *check, int outcome,
 
 	pmm_connect_end(check, &c->spare);
 	pmm_agenda_release(&c->agenda, check);
-	check->result =
-		(struct pmm_result){ check->order.id, outcome, check->began - check->order.due, now - check->began, now };
+	check->result.id = check->order.id;
+	check->result.outcome = outcome;
+	check->result.delay = check->began - check->order.due;
+	check->result.took = now - check->began;
+	check->result.ended = now;
 	if (is_expected(routine, &check->result)) {
 		double chance = 2.0 * rand_r(&c->seed) / RAND_MAX - 1;
 
 		c->repeats[routine->counter]++;
+		check->result.counted += routine->limit > 0;
 		check->progress = (struct pmm_progress){ .repeated = now, .took = check->result.took };
 		plan(c, check, now + routine->interval * (1 + routine->jitter * chance), now);
 		return;

@@ -30,6 +30,7 @@ struct pmm_routine {
 	double delay_max; /* a later start is news */
 	int32_t outcome;
 	uint32_t counter; /* an index into pmm_checks_counters.repeats */
+	uint32_t limit;   /* after so many of these results, the next one is news too; 0 for no limit */
 };
 
 /* Replaces the check with this id, whether it waits, runs or has news that is not yet taken. */
@@ -51,6 +52,7 @@ struct pmm_result {
 	double delay; /* how long after its time the check started */
 	double took;
 	double ended;
+	uint32_t counted; /* the expected results before this one, if the routine has a limit */
 };
 
 struct pmm_progress {

@@ -40,8 +40,9 @@ class Changes(Generic[K]):
         fresh = self._pending.pop(key, None) is None
         self.coalesced += not fresh
         self._pending[key] = health
-        with suppress(trio.WouldBlock, trio.ClosedResourceError):  # then the reader is woken already
-            self._wake.send_nowait(None)
+        if len(self._pending) == 1:
+            with suppress(trio.WouldBlock, trio.ClosedResourceError):  # then the reader is woken already
+                self._wake.send_nowait(None)
         return fresh
 
     async def receive(self) -> Mapping[K, Health]:

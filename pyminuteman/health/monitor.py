@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import resource
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
+from itertools import islice
 from operator import itemgetter
 from random import Random
 from typing import Any, Final, Generic, NoReturn, TypeVar
@@ -27,14 +28,14 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.changes import Changes
 from pyminuteman.health.checks import Check
-from pyminuteman.health.connections import Connections, News, Routine, plain_connection
+from pyminuteman.health.connections import Connections, FirstPasses, News, Routine
 from pyminuteman.health.hysteresis import InvalidCheckError
 from pyminuteman.health.lateness import Lateness, delay_max
 from pyminuteman.health.results import Result
 from pyminuteman.health.runner import BATCH, Runner
 from pyminuteman.health.target_state import Health, Target, TargetState
 from pyminuteman.health.timetable import Timetable
-from pyminuteman.health.turns import Need, Turns, descriptor_budget, share
+from pyminuteman.health.turns import Turns, descriptor_budget, share
 
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
@@ -105,9 +106,9 @@ class Monitor(Generic[K]):
         for key in gone:
             self._change(self._drop, key)
             yield
-        now = trio.current_time()
-        for key, target in changed.items():
-            self._change(self._replace, TargetState(key, target, self._rng, now, self._known.get(key)))
+        now, waiting = trio.current_time(), iter(changed.items())
+        while some := list(islice(waiting, _NEWS_MAX)):
+            self._change(self._put, some, now)
             yield
         self._targets = wanted
         self._change(self._share_descriptors)  # also without changes, because the last call may have ended before this
@@ -123,7 +124,7 @@ class Monitor(Generic[K]):
             watched = TargetState(key, before.target, self._rng, now, self._known[key])
             watched.hysteresis = before.hysteresis  # a new one might rise faster
             watched.hysteresis.due = now
-            self._change(self._replace, watched)
+            self._change(self._replace, {key: watched})
             repeated.append(watched)
         self._change(self._hand_over)
         for watched in repeated:
@@ -154,6 +155,11 @@ class Monitor(Generic[K]):
         if with_times_of_failures:
             self._locked(self._note_repeats)
         return self._locked(self._heard.copy)
+
+    @property
+    def expects_many_verdicts(self) -> bool:
+        """Internal. Whether more targets lack their first verdict than one batch of news can bring."""
+        return self._unconfirmed > _NEWS_MAX
 
     def start_substituting(self) -> None:
         """Internal. Take the checks back from the thread, because ``substitutes`` has become true."""
@@ -230,19 +236,30 @@ class Monitor(Generic[K]):
         for reader in self._readers.copy():
             reader.forget(key)
 
-    def _replace(self, watched: TargetState[K]) -> None:
-        if watched.key in self._watched:
-            self._remove(watched.key)
-        self._add(watched)
-        self._targets[watched.key] = watched.target
+    def _put(self, targets: Iterable[tuple[K, Target]], now: float) -> None:
+        """Add or replace targets. Those that are new share one record of their health until they have a result."""
+        unknown = {healthy: Health(healthy, confirmed=False, since=now) for healthy in (True, False)}
+        states = {
+            key: TargetState(key, target, self._rng, now, self._known.get(key) or unknown[target.policy.starts_healthy])
+            for key, target in targets
+        }
+        self._replace(states)
+        self._hand_over()
 
-    def _add(self, watched: TargetState[K]) -> None:
-        self._watched[watched.key] = watched
-        self._known[watched.key] = self._heard[watched.key] = watched.health
-        self._tally(watched.health, 1)
-        self._wanted_by_tasks += watched.descriptors_in_python
-        watched.due = watched.hysteresis.due
-        self._schedule(watched)
+    def _replace(self, states: dict[K, TargetState[K]]) -> None:
+        for key in [key for key in states if key in self._watched]:
+            self._remove(key)
+        healths = {key: watched.health for key, watched in states.items()}
+        # Unlike a loop, these compute no hash again.
+        self._watched |= states
+        self._known |= healths
+        self._heard |= healths
+        for key, watched in states.items():
+            self._targets[key] = watched.target
+            self._tally(watched.health, 1)
+            self._wanted_by_tasks += watched.descriptors_in_python
+            watched.due = watched.hysteresis.due
+            self._schedule(watched)
 
     def _remove(self, key: K) -> None:
         watched = self._watched.pop(key)
@@ -271,23 +288,31 @@ class Monitor(Generic[K]):
 
     def _schedule(self, watched: TargetState[K], news: News | None = None) -> None:
         """Have the next check made. If the last one is ``news`` from the thread, the thread may go on by itself."""
-        policy = watched.target.policy
-        check = None if self.substitutes() else plain_connection(watched.target.check)
-        routine = None
-        if news is not None and self._is_calm(watched):
-            routine = Routine(news, policy.interval_seconds, policy.jitter, delay_max(policy.interval_seconds))
-        if check is not None:
-            was_silent = watched.owner.need is Need.SPARE_DESCRIPTOR
-            with suppress(OSError):  # there is no thread yet. The runner makes this check, or tells why it cannot.
+        if watched.connection is not None and not self.substitutes():
+            timeout_seconds, routine = watched.target.policy.timeout_seconds, self._routine(watched, news)
+            try:
                 self._connections.order(
-                    watched, check, policy.timeout_seconds, due=watched.due, was_silent=was_silent, routine=routine
+                    watched,
+                    watched.connection,
+                    timeout_seconds,
+                    due=watched.due,
+                    was_silent=watched.was_silent,
+                    routine=routine,
                 )
+            except OSError:
+                pass  # there is no thread yet. The runner makes this check, or tells why it cannot.
+            else:
                 return
         self._timetable.add(watched, watched.due)
 
-    def _is_calm(self, watched: TargetState[K]) -> bool:
-        """Whether the last result would change nothing if it came again, on time."""
-        return watched.hysteresis.is_settled and not self._lateness.is_behind(watched)
+    def _routine(self, watched: TargetState[K], news: News | None) -> Routine | FirstPasses | None:
+        """The results that would change nothing."""
+        if news is None:
+            return watched.first_passes()
+        if not watched.hysteresis.is_settled or self._lateness.is_behind(watched):
+            return None
+        policy = watched.target.policy
+        return Routine(news, policy.interval_seconds, policy.jitter, delay_max(policy.interval_seconds))
 
     def _note_repeats(self, only: TargetState[K] | None = None) -> None:
         for watched, at, took_seconds in self._connections.repeats(only):
@@ -301,7 +326,7 @@ class Monitor(Generic[K]):
                 at,
                 took_seconds,
                 old.failure,
-                old.has_passed,
+                old.has_passed or not old.reason,
                 old.obstacle,
                 passed_at,
             )
@@ -321,6 +346,8 @@ class Monitor(Generic[K]):
 
     def _take_news(self) -> None:
         for watched, news in self._connections.take(_NEWS_MAX):
+            if news.passes_before:
+                watched.begin_with_passes(news.passes_before, is_last_passed=news.last.result is Result.PASSED)
             watched.started_at = news.ended_at - news.last.took_seconds
             watched.due = watched.started_at - news.delay_seconds
             self._record(watched, news.last, news.ended_at)
@@ -389,13 +416,12 @@ class Monitor(Generic[K]):
         counts["void" if last.result is None else "passed" if passed else "failed"] += 1
         if is_silent:
             counts["timed_out"] += 1
-            watched.owner = watched.owner._replace(need=Need.SPARE_DESCRIPTOR)
-        elif last.result is not None:
-            watched.owner = watched.first_owner
         if last.result is None:
             state.postpone(now)
-        elif state.record(passed, now, is_silent=is_silent):
-            counts["became_healthy" if passed else "became_unhealthy"] += 1
+        else:
+            watched.was_silent = is_silent
+            if state.record(passed, now, is_silent=is_silent):
+                counts["became_healthy" if passed else "became_unhealthy"] += 1
         watched.due = state.due
         before = watched.health
         is_news = watched.note(now, last)
@@ -404,8 +430,8 @@ class Monitor(Generic[K]):
         if is_news or not passes_again:
             self._heard[watched.key] = watched.health
         if is_news:
-            self._tally(before, -1)
-            self._tally(watched.health, 1)
+            self._healthy += state.healthy - before.healthy
+            self._unconfirmed -= state.confirmed - before.confirmed
             for reader in self._readers.copy():  # any thread may close one
                 counts["coalesced"] += not reader.put(watched.key, watched.health)
 

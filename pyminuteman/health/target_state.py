@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from random import Random
 from typing import Generic, TypeVar
@@ -11,10 +11,11 @@ from typing import Generic, TypeVar
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.checks import Check
-from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis
+from pyminuteman.health.connections import FirstPasses, plain_connection
+from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, PacedPolicy
 from pyminuteman.health.owners import owner_of
 from pyminuteman.health.results import Obstacle, Result
-from pyminuteman.health.turns import Need
+from pyminuteman.health.turns import Need, Owner
 
 K = TypeVar("K", bound=Hashable)
 
@@ -57,22 +58,51 @@ class Health:
 
 
 class TargetState(Generic[K]):
-    """One target of a monitor."""
+    """One target of a monitor.
 
-    __slots__ = ("due", "first_owner", "health", "hysteresis", "key", "owner", "started_at", "target")
+    Attributes:
+        connection: The connection to make, if the check does nothing else.
+        was_silent: Whether its last run timed out.
+    """
 
-    def __init__(self, key: K, target: Target, rng: Random, now: float, before: Health | None) -> None:
+    __slots__ = ("_owner", "connection", "due", "health", "hysteresis", "key", "started_at", "target", "was_silent")
+
+    def __init__(self, key: K, target: Target, rng: Random, now: float, health: Health) -> None:
         self.key = key
         self.target = target
-        self.hysteresis = Hysteresis(target.policy, rng, now)
-        self.owner = self.first_owner = owner_of(target.check, target.policy.timeout_seconds)
+        self.connection = plain_connection(target.check)
+        self.was_silent = False
         self.due = self.started_at = inf
-        self.health = before or Health(self.hysteresis.healthy, confirmed=False, since=now)
-        self.hysteresis.healthy, self.hysteresis.confirmed = self.health.healthy, self.health.confirmed
+        self.health = health
+        self.hysteresis = Hysteresis(target.policy, rng, now)
+        self.hysteresis.healthy, self.hysteresis.confirmed = health.healthy, health.confirmed
+        self._owner: Owner | None = None
+
+    @property
+    def owner(self) -> Owner:
+        """Whose turn it takes. That is made on demand, because C needs none."""
+        if self._owner is None:
+            self._owner = owner_of(self.target.check, self.target.policy.timeout_seconds)
+        return self._owner._replace(need=Need.SPARE_DESCRIPTOR) if self.was_silent else self._owner
 
     @property
     def descriptors_in_python(self) -> int:
-        return 0 if self.first_owner.need is Need.DESCRIPTOR else self.first_owner.descriptors
+        return self.owner.descriptors if self.connection is None else 0
+
+    def first_passes(self) -> FirstPasses | None:
+        """The passes of a new check that cannot decide anything yet, so that C may count them."""
+        policy = self.target.policy
+        if self.health.checked_at is not None or policy.rise == 1:
+            return None
+        if isinstance(policy, PacedPolicy):
+            return None  # its rise may take minutes, and others ask meanwhile whether it has passed
+        return FirstPasses(policy.rise - 1, policy.shorter_interval_seconds, policy.jitter)
+
+    def begin_with_passes(self, count: int, *, is_last_passed: bool) -> None:
+        """Take what C has counted before the first news."""
+        self.hysteresis.begin_with_passes(count)
+        if not is_last_passed:  # otherwise the news says as much
+            self.health = replace(self.health, has_passed=True, passed_at=self.health.since)
 
     def note(self, now: float, last: Attempt) -> bool:
         """Update ``health``; return whether the state changed or was confirmed."""

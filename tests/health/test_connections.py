@@ -106,6 +106,45 @@ async def test_results_that_repeat_are_counted_and_shown_without_reaching_python
     assert len(heard) < metrics["checks_total"] / 2, "on a busy machine some start late, which is news"
 
 
+@pytest.mark.parametrize("rise", [1, 2, 4])
+async def test_the_first_passes_of_a_check_are_one_piece_of_news(monkeypatch, rise) -> None:
+    heard, record = [], Monitor._record
+    monkeypatch.setattr(Monitor, "_record", lambda *given: (heard.append(given), record(*given)))
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        async with open_monitor() as monitor:
+            with monitor.changes() as changes:
+                monitor.watch({"up": syn(server.getsockname(), replace(OFTEN, interval_seconds=0.5, rise=rise))})
+                health = (await changes.receive())["up"]
+            assert (health.healthy, health.confirmed, health.has_passed) == (True, True, True)
+            assert (len(heard), monitor.metrics()["passed_total"]) == (1, rise)
+
+
+@pytest.mark.parametrize("starts_healthy", [True, False])
+@pytest.mark.parametrize("passes", [0, 1, 2])
+async def test_a_backend_that_dies_during_its_first_passes_fails_as_in_python(passes, starts_healthy) -> None:
+    policy = CheckPolicy(interval_seconds=1, timeout_seconds=PATIENCE_SECONDS, rise=3, fall=2, starts_healthy=starts_healthy)
+
+    async def outcome(*, in_python: bool) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            async with open_monitor() as monitor:
+                monitor.substitutes = lambda: in_python
+                target = syn(server.getsockname(), policy)
+                if not passes:
+                    server.shutdown(socket.SHUT_RDWR)
+                with monitor.changes() as changes:
+                    monitor.watch({"one": target})
+                    await until_async(lambda: monitor.metrics()["passed_total"] >= passes)
+                    server.close()
+                    health = (await changes.receive())["one"]
+                counts = monitor.metrics()["passed_total"], monitor.metrics()["failed_total"]
+                found.append((health.healthy, health.confirmed, health.has_passed, health.failure, counts))
+
+    found = []
+    await outcome(in_python=False)
+    await outcome(in_python=True)
+    assert found == [(False, True, passes > 0, Result.REFUSED, (passes, 2))] * 2
+
+
 async def test_checks_go_on_while_the_loop_is_blocked() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         async with open_monitor() as monitor:
