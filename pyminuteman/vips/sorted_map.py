@@ -41,6 +41,11 @@ class SortedMap(Mapping[K, V]):
             copy._firsts[at : at + 1] = [self._order(next(iter(page))) for page in pages]
         return copy
 
+    def with_news(self, changes: Mapping[K, V | None]) -> SortedMap[K, V]:
+        """Like :meth:`with_changes`, but the result is this same object if they change nothing."""
+        news = {key: value for key, value in changes.items() if self.get(key) != value}
+        return self.with_changes(news) if news else self
+
     def _rewritten(self, page: dict[K, V], changes: Mapping[K, V | None]) -> list[dict[K, V]]:
         """Apply changes to a page, giving zero or more pages."""
         rows = [(key, value) for key, value in {**page, **changes}.items() if value is not None]
