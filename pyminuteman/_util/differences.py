@@ -31,14 +31,18 @@ def differences(before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V]
     return changed, list(islice(aligned, len(after), None))
 
 
-class LastSeen(Generic[K]):
+class LastSeen(Generic[K, V]):
     """A copy of a mapping as it was at the last look. It is empty at first."""
 
     def __init__(self) -> None:
-        self._items: Mapping[K, object] = {}
+        self._items: Mapping[K, V] = {}
 
-    def changed_in(self, now: Mapping[K, object]) -> list[K]:
+    def differences(self, now: Mapping[K, V]) -> tuple[dict[K, V], list[K]]:
+        """The items that have come or changed since the last call, and the keys that have gone."""
+        before, self._items = self._items, dict(now)
+        return differences(before, now)
+
+    def changed_in(self, now: Mapping[K, V]) -> list[K]:
         """The keys that have come, changed or gone since the last call."""
-        changed, gone = differences(self._items, now)
-        self._items = dict(now)
+        changed, gone = self.differences(now)
         return [*changed, *gone]

@@ -6,7 +6,7 @@ store and in the kernel. The rules are those of :mod:`pyminuteman.controller.con
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from itertools import chain
 
 from pyminuteman._util.pieces import Pieces
@@ -70,14 +70,14 @@ class StartMemory:
         self._is_cut_off = others_have_claims and _is_alone(members)
         self._strangers = dict.fromkeys(self._unknown_hosts(hosts), Gossip.SUSPECTED)
 
-    def record_backends(self, in_use: Mapping[tuple[VIPKey, BackendKey], bool]) -> None:
+    def record_backends(self, out: Container[tuple[VIPKey, BackendKey]]) -> None:
         """Remember which backends of those hosts were out in the kernel. A host stays suspected only if all were."""
         for address in tuple(self._strangers):
             for vip, backend in self._table.backends_on(address):
-                if in_use.get((vip.key, backend.key), True):
-                    self._strangers[address] = Gossip.UNHEARD
-                else:
+                if (vip.key, backend.key) in out:
                     self._out.setdefault(address, set()).add((vip.key, backend.key))
+                else:
+                    self._strangers[address] = Gossip.UNHEARD
 
     # Afterwards
 

@@ -173,16 +173,15 @@ def _of_host(evidence: Evidence) -> Trouble:
 # Health checks
 
 
-def grade_unchecked(*, was_listed: bool, was_in_use: bool | None, only_connects: bool, fails_closed: bool) -> Trouble:
-    """Grade a backend whose check has just begun.
+def grade_unchecked(*, was_in_use: bool | None, only_connects: bool, fails_closed: bool) -> Trouble:
+    """Grade a backend that is new in its VIP, and whose check has no result yet.
 
     Args:
-        was_listed: Whether its VIP had it before the check began.
         was_in_use: Whether it took connections when this node started; None if it came later.
         only_connects: Whether the check asks no more than whether it accepts connections.
         fails_closed: Whether its VIP refuses clients when all backends fail.
     """
-    if was_listed or was_in_use:
+    if was_in_use:
         return Trouble.NONE  # a check without a result changes nothing that works
     is_new = was_in_use is None
     if is_new and only_connects:

@@ -47,7 +47,6 @@ def test_hosts(gossip, probe, has_lasted, reach) -> None:
     [
         ({}, Trouble.UNCHECKED),
         ({"only_connects": True}, Trouble.NONE),
-        ({"was_listed": True}, Trouble.NONE),
         ({"was_in_use": True, "fails_closed": True}, Trouble.NONE),
         ({"was_in_use": False}, Trouble.UNPROVEN),
         ({"was_in_use": False, "fails_closed": True}, Trouble.UNCHECKED),
@@ -55,7 +54,7 @@ def test_hosts(gossip, probe, has_lasted, reach) -> None:
     ],
 )
 def test_backends_whose_check_has_no_result(known, trouble) -> None:
-    new = {"was_listed": False, "was_in_use": None, "only_connects": False, "fails_closed": False}
+    new = {"was_in_use": None, "only_connects": False, "fails_closed": False}
     assert grade_unchecked(**new | known) is trouble
 
 

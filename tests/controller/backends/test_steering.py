@@ -158,7 +158,7 @@ def test_a_vip_that_goes_during_the_start_is_skipped() -> None:
     pieces = host.steering.begin({}, host.now)
     next(pieces)
     host.table.replace([Claim(web(1))])
-    assert at_once(pieces) == {}
+    assert at_once(pieces) == set()
 
 
 def test_nothing_is_probed_from_another_namespace_than_that_of_the_clients() -> None:

@@ -17,6 +17,9 @@ class Store:
     def entries(self, prefix: str = "") -> list[Entry]:
         return [entry for entry in self.said if entry.key.startswith(prefix)]
 
+    def own(self) -> dict[str, bytes]:
+        return {entry.key: entry.value for entry in self.said if entry.owner == self.me}
+
     def get(self, owner: NodeId, key: str) -> bytes | None:
         return self.get_all(key).get(owner)
 

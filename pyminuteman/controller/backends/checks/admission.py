@@ -1,18 +1,22 @@
 """Keeps backends out until their health check has had its say. Pure.
 
 1. :func:`~pyminuteman.controller.backends.rule.grade_unchecked` grades each when its check begins. It keeps that grade until
-   the check has a result.
+   the check has a result. Only a backend that is new in its VIP can have to wait, so no other is looked at.
 2. A backend that takes no connections waits for as long as a node objects to it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, BackendKey, VIPKey
+
+Undecided = Callable[[VIP, Sequence[BackendKey]], Iterable[tuple[BackendKey, bool]]]
+"""Gives those of a VIP's backends whose check has no verdict, each with whether it counts as a check that only connects."""
 
 
 class Admission:
@@ -20,38 +24,38 @@ class Admission:
 
     def __init__(self, table: DesiredTable) -> None:
         self._table = table
-        self._waiting: dict[Pair, Trouble] = {}
-        self._at_start: dict[Pair, bool] = {}
+        self._waiting: dict[VIPKey, dict[BackendKey, Trouble]] = {}
+        self._at_start: dict[VIPKey, Mapping[BackendKey, bool]] = {}
 
-    def found(self, pair: Pair, *, is_in_use: bool) -> None:
-        """Note how the kernel had a backend of a known service, before the first :meth:`decide`."""
-        self._at_start[pair] = is_in_use
+    def found(self, vip: VIPKey, in_use: Mapping[BackendKey, bool]) -> None:
+        """Note how the kernel had the backends of a known service, before the first :meth:`decide`."""
+        self._at_start[vip] = in_use
 
-    def decide(
-        self, undecided: Collection[Pair], used_at_once: Container[Pair], objected: Iterable[Pair]
-    ) -> dict[Pair, Trouble]:
-        """Return the backends that wait. Call it before each refresh of the table.
-
-        ``used_at_once`` has those that are graded as if their check only connected.
-        """
+    def decide(self, undecided: Undecided, objected: Iterable[Pair]) -> dict[Pair, Trouble]:
+        """Return the backends that wait. Call it before each refresh of the table."""
         at_start, self._at_start = self._at_start, {}
-        waiting: dict[Pair, Trouble] = {}
-        for pair in undecided:
-            if pair in self._waiting:
-                waiting[pair] = self._waiting[pair]
-                continue
-            vip, backend = pair
-            trouble = rule.grade_unchecked(
-                was_listed=self._table.was_resolved(vip, backend),
-                was_in_use=at_start.get(pair),
-                only_connects=pair in used_at_once,
-                fails_closed=self._table.vips[vip].settings.refuses,
-            )
-            if trouble:
-                waiting[pair] = trouble
-        for pair in objected:
-            is_in_use = at_start.get(pair) or self._table.takes_connections(*pair)
+        waiting = self._of_new_backends(undecided, at_start)
+        for key, before in self._waiting.items():
+            present = [backend for backend in before if key in self._table.vips_with(backend)]
+            for backend, _ in undecided(self._table.vips[key], present) if present else ():
+                waiting.setdefault(key, {})[backend] = before[backend]
+        for key, backend in objected:
+            is_in_use = at_start.get(key, {}).get(backend) or self._table.takes_connections(key, backend)
             if not is_in_use:
-                waiting[pair] = Trouble.UNCHECKED
+                waiting.setdefault(key, {})[backend] = Trouble.UNCHECKED
         self._waiting = waiting
+        return {(key, backend): trouble for key, troubles in waiting.items() for backend, trouble in troubles.items()}
+
+    def _of_new_backends(
+        self, undecided: Undecided, at_start: Mapping[VIPKey, Mapping[BackendKey, bool]]
+    ) -> dict[VIPKey, dict[BackendKey, Trouble]]:
+        waiting: dict[VIPKey, dict[BackendKey, Trouble]] = {}
+        for vip, backends in self._table.new_backends():
+            in_use, fails_closed = at_start.get(vip.key), vip.settings.refuses
+            for backend, only_connects in undecided(vip, backends):
+                was_in_use = None if in_use is None else in_use.get(backend)
+                if trouble := rule.grade_unchecked(
+                    was_in_use=was_in_use, only_connects=only_connects, fails_closed=fails_closed
+                ):
+                    waiting.setdefault(vip.key, {})[backend] = trouble
         return waiting

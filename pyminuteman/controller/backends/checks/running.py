@@ -6,14 +6,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Hashable, Iterable, Mapping
-from typing import Generic, NamedTuple, TypeVar
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
+from typing import Generic, NamedTuple, TypeVar, cast
 
 from pyminuteman._util.differences import LastSeen
-from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.evidence.shared_results import Pair, key_of_default_pass, key_of_result
 from pyminuteman.health.monitor import Health, Target
-from pyminuteman.health.targets import permitted
+from pyminuteman.health.targets import guardable, permitted
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
 
@@ -36,38 +35,48 @@ class Guards(NamedTuple):
 
 
 class SortedResults(Generic[K]):
-    """The results of one kind of check. Nearly all pass, and a round need not look at those.
+    """The results of one kind of check. Nearly all pass, or are about to, and a round need not look at those.
 
     Attributes:
         all: Every result.
-        others: The results that fail, or have no verdict yet.
+        failing: The results whose verdict is bad.
+        undecided: For each check without a verdict, the key of the store's entry that would say that it passes.
     """
 
     def __init__(self, key_of_pass: Callable[[K], str]) -> None:
         self.all: dict[K, Health] = {}
-        self.others: dict[K, Health] = {}
+        self.failing: dict[K, Health] = {}
+        self.undecided: dict[K, str] = {}
         self._passing: dict[K, str] = {}
-        """For each check that passes, the key of the store's entry that says so."""
-        self._key_of_pass = key_of_pass
+        """The same for each check that passes."""
+        self.key_of_pass = key_of_pass
 
-    def put(self, key: K, health: Health | None) -> None:
-        """Set one result. None removes it."""
-        self.others.pop(key, None)
-        if health is None:
+    def update(self, changed: Mapping[K, Health], gone: Iterable[K]) -> None:
+        for key in gone:
             self.all.pop(key, None)
-            self._passing.pop(key, None)
-            return
-        self.all[key] = health
-        if health.verdict is not Verdict.GOOD:
-            self.others[key] = health
-            self._passing.pop(key, None)
-        elif key not in self._passing:
-            self._passing[key] = self._key_of_pass(key)
+            self._take(key)
+        self.all.update(changed)
+        for key, health in changed.items():
+            name = self._take(key)
+            if health.confirmed and not health.healthy:
+                self.failing[key] = health
+            else:
+                (self._passing if health.confirmed else self.undecided)[key] = name or self.key_of_pass(key)
+
+    def _take(self, key: K) -> str:
+        """Take a result out of its group. Return the key of its pass, if that is known."""
+        if self.failing:
+            self.failing.pop(key, None)
+        return self.undecided.pop(key, "") or self._passing.pop(key, "")
 
     def entries_of_passes(self, without: Iterable[K] = ()) -> dict[str, bytes]:
         """The entries by which a node shares the passes."""
-        keys = self._passing | dict.fromkeys(without, "")  # unlike a loop, this computes no hash again
-        return dict.fromkeys(filter(None, keys.values()), b"")
+        return dict.fromkeys(names_without(self._passing, without), b"")
+
+
+def names_without(names: dict[K, str], without: Iterable[K]) -> Iterator[str]:
+    """The values of the other keys. Unlike a loop, this computes no hash again."""
+    return filter(None, (names | dict.fromkeys(without, "")).values())
 
 
 class RunningChecks:
@@ -91,23 +100,27 @@ class RunningChecks:
         self._reassigned: set[Pair] = set()
         """These have got another key since the last :meth:`hear`."""
         self._guards = Guards()
-        self._defaults = LastSeen[BackendKey]()
-        self._own = LastSeen[Pair]()
-        self._results = LastSeen[CheckKey]()
+        self._defaults = LastSeen[BackendKey, Target]()
+        self._own = LastSeen[Pair, Target]()
+        self._results = LastSeen[CheckKey, Health]()
 
     def plan(self, defaults: Mapping[BackendKey, Target], of_vips: Mapping[Pair, Target], guards: Guards) -> None:
         """Set the default checks, and those that belong to one VIP."""
-        backends = self._defaults.changed_in(defaults)
+        changed, gone = self._defaults.differences(defaults)
         pairs = self._own.changed_in(of_vips)
         if guards != self._guards:
             before, self._guards = self._guards, guards
-            backends += (key for key, target in defaults.items() if guards.permitted(target) is not before.permitted(target))
-            pairs += (key for key, target in of_vips.items() if guards.permitted(target) is not before.permitted(target))
-        for backend in backends:
-            if backend in defaults:
-                self.checks[backend] = guards.permitted(defaults[backend])
-            else:
-                del self.checks[backend]
+            changed |= {
+                key: target
+                for key, target in guardable(defaults).items()
+                if guards.permitted(target) != before.permitted(target)
+            }
+            pairs += (key for key, target in guardable(of_vips).items() if guards.permitted(target) != before.permitted(target))
+        for backend in gone:
+            del self.checks[backend]
+        self.checks.update(cast("dict[CheckKey, Target]", changed))
+        self.checks.update({key: guards.permitted(target) for key, target in guardable(changed).items()})
+        for backend in (*changed, *gone) if self.keys else ():
             pairs += ((vip, backend) for vip in self._table.vips_with(backend) if (vip, backend) in self.keys)
         for pair in pairs:
             self._release(pair)
@@ -136,9 +149,15 @@ class RunningChecks:
     def hear(self, results: Results) -> None:
         """Take the present results of all checks."""
         pairs, self._reassigned = self._reassigned, set()
-        for key in self._results.changed_in(results):
-            if isinstance(key, BackendKey):
-                self.of_backends.put(key, results.get(key))
+        changed, gone = self._results.differences(results)
+        for key in (*changed, *gone) if self._users else ():
             pairs.update(self._users.get(key, ()))
-        for pair in pairs:
-            self.of_vips.put(pair, results.get(self.keys[pair]) if pair in self.keys else None)
+        for key in [key for key in changed if not isinstance(key, BackendKey)]:
+            del changed[key]  # a new dict would hash every key again
+        self.of_backends.update(cast("dict[BackendKey, Health]", changed), [key for key in gone if isinstance(key, BackendKey)])
+        of_vips = {pair: health for pair in pairs if pair in self.keys and (health := results.get(self.keys[pair])) is not None}
+        self.of_vips.update(of_vips, pairs.difference(of_vips))
+
+    def is_only_default(self, key: CheckKey) -> bool:
+        """Whether it is a default check, and no VIP's own check equals it."""
+        return isinstance(key, BackendKey) and not (self._users and key in self._users)

@@ -7,8 +7,10 @@ one VIP (:mod:`pyminuteman.controller.backends.checks.verdicts`): the VIP's own,
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from typing import NamedTuple
 
 from pyminuteman._util.pieces import Pieces, at_once
@@ -17,8 +19,9 @@ from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.health.hysteresis import PacedPolicy
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.options import SourceHealthConfig
-from pyminuteman.health.targets import suits, target_of
+from pyminuteman.health.targets import suits, target_maker, target_of
 from pyminuteman.ipvs import Protocol
+from pyminuteman.vips.backend_index import BackendIndex
 from pyminuteman.vips.former_addresses import arrivals
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
@@ -64,16 +67,13 @@ def with_container(backend: Backend, vip: VIP) -> Backend:
     return backend
 
 
-def _ways_to(backend: Backend) -> tuple[object, ...]:
-    return backend.local, backend.agent, backend.container_address, backend.published_ports, backend.name
-
-
 def checks_of_vip(vip: VIP, health: SourceHealthConfig, own_addresses: Container[str]) -> dict[Pair, Target]:
     """The checks of a VIP that has no default check in that sense. That of ``health`` counts if it has none of its own."""
     check, protocol = vip.settings.check or health.default_check, vip.key.protocol
     if not check.kind or (vip.settings.check is None and not suits(check, protocol)):
         return {}
-    return {(vip.key, backend.key): target_of(check, health, backend, protocol, own_addresses) for backend in vip.backends}
+    target = target_maker(check, health, protocol, own_addresses)
+    return {(vip.key, backend.key): target(backend) for backend in vip.backends}
 
 
 class CheckTargets:
@@ -166,7 +166,7 @@ class CheckTargets:
         """The target that this node's sources give a backend, wherever it is."""
         # Another node may have chosen the container or the name of ``backend`` itself, and would get the check's secrets.
         sources = (wanted for wanted in self._wanted.values() if backend.key in wanted.uses)
-        targets = (wanted.target(next(reversed(wanted.uses[backend.key].values()))) for wanted in sources)
+        targets = (wanted.target(wanted.as_listed(backend.key)) for wanted in sources)
         return next(filter(None, targets), None)
 
 
@@ -189,7 +189,7 @@ def _first_of(parts: Sequence[dict[BackendKey, Target]]) -> dict[BackendKey, Tar
     return targets
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _VIPTargets:
     """The targets of one VIP. ``elsewhere`` is None until it is asked for."""
 
@@ -205,17 +205,19 @@ class _SourceBackends:
 
     Attributes:
         vips: By ``id`` of the VIP, in the source's order.
-        uses: For each backend with the default check, how each of its VIPs lists it, by ``id`` of the VIP.
+        uses: For each backend with the default check, the VIPs that list it.
     """
 
     def __init__(self, own_addresses: Collection[str], health: SourceHealthConfig) -> None:
         self.health = health
         self.is_published = True
         self.vips: dict[int, _VIPTargets] = {}
-        self.uses: dict[BackendKey, dict[int, Backend]] = {}
+        self._index = BackendIndex[_VIPTargets]()
+        self.uses = self._index.users
         self._own = own_addresses
         self._daemons: frozenset[str] = frozenset()
-        self._targets: dict[BackendKey, tuple[Backend, Target | None]] = {}
+        check = health.default_check
+        self._make = target_maker(check, health, Protocol.TCP, own_addresses) if suits(check, Protocol.TCP) else None
 
     def may_differ_from(self, other: _SourceBackends) -> bool:
         """Whether the two sources may give one backend different default checks."""
@@ -224,11 +226,13 @@ class _SourceBackends:
         return not self.uses.keys().isdisjoint(other.uses.keys())
 
     def target(self, backend: Backend) -> Target | None:
-        """Cached, because building a check validates it. A container may keep its key and get another address."""
-        known = self._targets.get(backend.key)
-        if known is None or _ways_to(known[0]) != _ways_to(backend):
-            known = self._targets[backend.key] = backend, default_target(self.health, backend, self._own)
-        return known[1]
+        """The default check of a backend; None if the source has none for TCP."""
+        return None if self._make is None else self._make(backend)
+
+    def as_listed(self, key: BackendKey) -> Backend:
+        """A backend as the last of its VIPs lists it."""
+        backends = next(reversed(self.uses[key])).vip.backends
+        return backends[bisect_left(backends, key, key=attrgetter("key"))]
 
     def elsewhere(self, daemons: frozenset[str]) -> list[dict[BackendKey, Target]]:
         """For each VIP, its targets on hosts without a daemon."""
@@ -237,12 +241,13 @@ class _SourceBackends:
 
     def prepare(self, daemons: frozenset[str]) -> Pieces[None]:
         if daemons != self._daemons:
-            self._daemons = daemons
+            moved, self._daemons = daemons ^ self._daemons, daemons
             for listed in self.vips.values():
-                listed.elsewhere = None
+                if not moved.isdisjoint([backend.agent or backend.address for backend in listed.vip.backends]):
+                    listed.elsewhere = None
         for listed in self.vips.values():
             if listed.elsewhere is None:
-                listed.elsewhere = self._targets_of(filter(self._lacks_daemon, _with_default_check(listed.vip)))
+                listed.elsewhere = self._targets_of(self._without_daemon(_with_default_check(listed.vip)))
                 yield
 
     def everywhere(self) -> dict[BackendKey, Target]:
@@ -262,7 +267,7 @@ class _SourceBackends:
                 yield
         self.vips = now
         for of_vip in ended:
-            self._drop(of_vip.vip)
+            self._index.remove(of_vip, _with_default_check(of_vip.vip))
             yield
 
     def _add(self, vip: VIP, arrived_before: dict[BackendKey, bool]) -> _VIPTargets:
@@ -271,24 +276,16 @@ class _SourceBackends:
             targets = checks_of_vip(vip, self.health, self._own)
             targets |= {pair: _starting_quickly(target) for pair, target in targets.items() if arrived.get(pair[1])}
             return _VIPTargets(vip, targets, {}, arrived=arrived)
-        for backend in vip.backends:
-            self.uses.setdefault(backend.key, {})[id(vip)] = backend
-        return _VIPTargets(vip, {}, self._targets_of(filter(self._is_here, vip.backends)))
-
-    def _drop(self, vip: VIP) -> None:
-        for backend in _with_default_check(vip):
-            del self.uses[backend.key][id(vip)]
-            if not self.uses[backend.key]:
-                del self.uses[backend.key]
-                self._targets.pop(backend.key, None)
+        own = self._own
+        here = [backend for backend in vip.backends if backend.address in own or backend.agent in own]
+        listed = _VIPTargets(vip, {}, self._targets_of(here))
+        self._index.add(listed, vip.backends)
+        return listed
 
     def _targets_of(self, backends: Iterable[Backend]) -> dict[BackendKey, Target]:
-        return {backend.key: target for backend in backends if (target := self.target(backend)) is not None}
+        return {} if self._make is None else {backend.key: self._make(backend) for backend in backends}
 
-    def _is_here(self, backend: Backend) -> bool:
-        return backend.address in self._own or backend.agent in self._own
-
-    def _lacks_daemon(self, backend: Backend) -> bool:
-        if (backend.agent or backend.address) in self._daemons:
-            return False
-        return not self._is_here(backend)
+    def _without_daemon(self, backends: Iterable[Backend]) -> list[Backend]:
+        own = self._own
+        elsewhere = [backend for backend in backends if backend.address not in own and backend.agent not in own]
+        return [backend for backend in elsewhere if (backend.agent or backend.address) not in self._daemons]

@@ -70,6 +70,7 @@ HANDOVER_SECONDS: Final = 15.0
 """How long a default check's last failure waits for a node that takes the checking over. That node may have no check to run."""
 
 _OF_DEFAULT: Final = (UNHEALTHY, GOOD, BAD)
+_FAILURES: Final = (UNHEALTHY, BAD)
 _INDEXED: Final = (UNHEALTHY, BAD, OF_VIP)
 _DISPENSABLE: Final = (GOOD, OFF)
 _COPY: Final = "-default/"
@@ -266,20 +267,23 @@ class Verdicts:
         """What this node has published of these checks, which belong to one VIP."""
         return self._stored(map(key_of_result, pairs))
 
-    def entries_of_defaults(
-        self, failing: Mapping[BackendKey, Target], own: Mapping[BackendKey, Health], *, here: Container[BackendKey]
-    ) -> dict[str, bytes]:
-        """This node's entries for its default checks that do not pass.
+    def stored_defaults(self, passes: Iterable[str]) -> dict[str, bytes]:
+        """What this node has published of some default checks. Each is given by the key that its pass has."""
+        wanted = set(passes)
+        if self._store is None or not wanted:
+            return {}
+        own = self._store.own()
+        failures = {key: own[key] for key in own if key.startswith(_FAILURES) and _as_pass(key) in wanted}
+        return failures | {key: own[key] for key in own if key in wanted}
 
-        The failures of the checks in ``failing`` count. The backends in ``here`` are on this node's host.
-        """
-        entries: dict[str, bytes] = {}
-        for backend, health in own.items():
-            if backend in failing:
-                entries[f"{UNHEALTHY if backend in here else BAD}{backend}"] = encode(_name(failing[backend]) + health.reason)
-            else:
-                entries |= self.own_entries(backend)
-        return entries
+
+def entry_of_failure(backend: BackendKey, target: Target, health: Health, *, is_here: bool) -> tuple[str, bytes]:
+    """The entry which says that a default check fails. ``is_here``: whether the backend is on this node's host."""
+    return f"{UNHEALTHY if is_here else BAD}{backend}", encode(_name(target) + health.reason)
+
+
+def _as_pass(failure: str) -> str:
+    return GOOD + failure.removeprefix(UNHEALTHY).removeprefix(BAD)
 
 
 def reports(checks: CheckDecision) -> dict[BackendTarget, str | None]:

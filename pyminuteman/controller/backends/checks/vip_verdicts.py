@@ -58,7 +58,7 @@ class VIPVerdicts:
         """By the prefix of the VIP, whose claim may not have arrived yet."""
         self._changed_prefixes: set[str] = set()
         self._changed_vips = table.watch()
-        self._own = LastSeen[Pair]()
+        self._own = LastSeen[Pair, Health]()
 
     def published_keys(self) -> list[str]:
         """The keys of the entries that have been heard."""

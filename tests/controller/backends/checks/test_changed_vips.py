@@ -55,7 +55,7 @@ def test_a_vips_check_goes_on_by_itself_when_the_equal_default_check_ends():
     assert (running.checks, running.of_vips.all) == ({key(1): target}, {pair: PASSES})
     running.plan({}, {pair: target, other: target}, Guards())
     running.hear({target: FAILS})
-    assert (running.checks, running.of_vips.others) == ({target: target}, {pair: FAILS, other: FAILS})
+    assert (running.checks, running.of_vips.failing) == ({target: target}, {pair: FAILS, other: FAILS})
     assert running.of_backends.all == running.of_vips.entries_of_passes() == {}
     running.plan({}, {other: target}, Guards())
     for at in (1, 2):

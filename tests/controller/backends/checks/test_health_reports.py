@@ -6,9 +6,9 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.checks.verdicts import Verdicts, reasons, reports
+from pyminuteman.controller.backends.checks.verdicts import Verdicts, entry_of_failure, reasons, reports
 from pyminuteman.controller.backends.decision import Decision
-from pyminuteman.controller.backends.evidence.shared_results import BAD, GOOD, UNHEALTHY, Nodes
+from pyminuteman.controller.backends.evidence.shared_results import BAD, GOOD, UNHEALTHY, Nodes, key_of_default_pass
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.kv.store import Changes
@@ -119,21 +119,20 @@ def test_reasons_gives_the_reporting_node_and_text() -> None:
     }
 
 
-def published(health: Health, store=None, *, counts: bool = True, check=None) -> dict[str, bytes]:
-    both = HERE, DATABASE
-    targets = dict.fromkeys(both, Target(check or TCPCheck("10.0.0.1", 1)))
-    failing = targets if counts and not health.healthy else {}
-    verdicts = Verdicts(DesiredTable(), store or Store())
-    return verdicts.entries_of_defaults(failing, dict.fromkeys(both, health), here={HERE})
+def published(health: Health, check=None) -> dict[str, bytes]:
+    target = Target(check or TCPCheck("10.0.0.1", 1))
+    return dict(entry_of_failure(key, target, health, is_here=key == HERE) for key in (HERE, DATABASE))
 
 
 def test_verdicts_are_published_by_where_the_backend_is_and_stand_until_the_next() -> None:
     ill = Health(healthy=False, confirmed=True, since=0.0, reason="no")
     earlier = Store((ONE, report_key(HERE)), (ONE, f"{GOOD}{DATABASE}"), (TWO, f"{BAD}{DATABASE}"))
-    assert published(ill, earlier) == {report_key(HERE): b"[tcp] no", f"{BAD}{DATABASE}": b"[tcp] no"}
-    assert published(ill, counts=False) == {}
-    undecided = Health(healthy=True, confirmed=False, since=0.0)
-    assert published(undecided, earlier) == {report_key(HERE): b"refused", f"{GOOD}{DATABASE}": b"refused"}
+    assert published(ill) == {report_key(HERE): b"[tcp] no", f"{BAD}{DATABASE}": b"[tcp] no"}
+    passes = [key_of_default_pass(key) for key in (HERE, DATABASE)]
+    assert Verdicts(DesiredTable(), Store()).stored_defaults(passes) == {}
+    verdicts = Verdicts(DesiredTable(), earlier)
+    assert verdicts.stored_defaults(passes) == {report_key(HERE): b"refused", f"{GOOD}{DATABASE}": b"refused"}
+    assert verdicts.stored_defaults(passes[:1]) == {report_key(HERE): b"refused"}
 
 
 @pytest.mark.parametrize(
