@@ -16,12 +16,15 @@ from benchmarks.cycle.plan import CHANGES
 from benchmarks.cycle.program import PATIENCE_SECONDS
 from benchmarks.cycle.stage import Process, Stage, verify, worked_seconds
 from benchmarks.headline import relay
-from benchmarks.scale.backends import BALANCER
+from benchmarks.scale.backends import BALANCER, SERVER
 from benchmarks.scale.daemon import boot_guest
 from benchmarks.scale.usage import connection_attempts, resident_mb
 
 _WAKE_SECONDS = 0.02
 _DISCARD_PORT = 9
+_LAST_WRITE_SECONDS = 4.0
+"""A node that has not written to the kernel for so long has learned all. The comparison of the tables confirms that."""
+_PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
 
 
 class Clocks(NamedTuple):
@@ -55,7 +58,7 @@ def _keeping_the_guest_awake(stage: Stage) -> Iterator[None]:
 def measure(stage: Stage) -> None:
     kernels = boot_guest(stage.hosts, stage.stack)
     stage.stack.enter_context(_keeping_the_guest_awake(stage))
-    (stage.directory / "settings.json").write_text(json.dumps(stage.settings()))
+    _write_options(stage, "options", settings=stage.settings())
     _write_document(stage)
     process = _start(stage, "load", attempts=0)
     stage.note("resident_mb", resident_mb(process.pid))
@@ -70,11 +73,39 @@ def measure(stage: Stage) -> None:
     verify(kernels.table(BALANCER), stage.table)
 
 
+def measure_learner(stage: Stage) -> None:
+    """A node without a source joins one that has the table."""
+    kernels = boot_guest(stage.hosts, stage.stack)
+    stage.stack.enter_context(_keeping_the_guest_awake(stage))
+    settings, teacher = stage.settings() | {"cluster": {"insecure": True}}, str(stage.hosts.address(SERVER))
+    without_host = {name: section for name, section in settings.items() if name != "host"}
+    _write_options(stage, "teacher", settings=without_host, bind=teacher, name="teacher")
+    _write_options(
+        stage, "options", settings=settings, bind=str(stage.hosts.address(BALANCER)), name="learner", contacts=[teacher]
+    )
+    _write_document(stage)
+    process = stage.start_python("program", "teacher", str(stage.directory), host=SERVER, **_PIPES)
+    for _ in ("imported", "applied"):
+        _next_clocks(stage, process)
+    stage.wait_until_idle(process)
+
+    process = stage.start_python("program", "learner", str(stage.directory), **_PIPES)
+    imported, applied = _next_clocks(stage, process), _next_clocks(stage, process)
+    while select.select([process.stdout], [], [], _LAST_WRITE_SECONDS)[0]:
+        applied = _next_clocks(stage, process)
+    _note_step(stage, process, "load", imported, applied)
+    verify(kernels.table(BALANCER), stage.table)
+
+
+def _write_options(stage: Stage, file: str, **options: object) -> None:
+    """The arguments of ``open_node``."""
+    options["state_directory"] = str(stage.directory / f"state-of-{file}")
+    (stage.directory / f"{file}.json").write_text(json.dumps(options))
+
+
 def _start(stage: Stage, step: str, attempts: int) -> Process:
     """Start the program, and wait until it has loaded the table and is idle."""
-    process = stage.start_python(
-        "program", stage.case.lane, str(stage.directory), stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
-    )
+    process = stage.start_python("program", stage.case.lane, str(stage.directory), **_PIPES)
     began = time.perf_counter()
     imported = _next_clocks(stage, process)
     applied = _next_clocks(stage, process)
@@ -96,7 +127,7 @@ def _change(stage: Stage, process: Process) -> None:
 
 def _note_step(stage: Stage, process: Process, step: str, began: Clocks, applied: Clocks) -> None:
     worked = applied.processor
-    if stage.case.lane == "node":  # it goes on working after the call has returned
+    if stage.case.lane in {"node", "learner"}:  # it goes on working after the call has returned
         stage.wait_until_idle(process)
         worked = worked_seconds(process)
     stage.note(f"{step}_ms", (applied.elapsed - began.elapsed) * 1e3)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from itertools import product
 
-LANES = ("node", "table", "cached-table", "haproxy", "keepalived", "push", "many-files", "one-file", "requests")
+LANES = ("node", "learner", "table", "cached-table", "haproxy", "keepalived", "push", "many-files", "one-file", "requests")
 COMPARED = ("node", "table", "haproxy", "keepalived")
 """The lanes that run at every size."""
 BASELINE = 10
@@ -26,7 +26,7 @@ class Case:
 def cases(checked: list[int], *, unchecked: int, pushed: int) -> list[Case]:
     """The lanes take turns, so that a change in the machine's speed meets them all."""
     found = [Case(lane, size) for size, lane in product(checked, COMPARED)]
-    found += [Case(lane, max(checked)) for lane in ("cached-table", "push", "many-files", "one-file")]
+    found += [Case(lane, max(checked)) for lane in ("learner", "cached-table", "push", "many-files", "one-file")]
     found += [Case("requests", pushed, is_checked=False)]
     return found + [Case(lane, unchecked, is_checked=False) for lane in COMPARED]
 

@@ -53,7 +53,8 @@ def run_table(directory: Path, *, cached: bool) -> None:
         follow(directory, converge)
 
 
-def run_node(directory: Path) -> None:
+def run_node(directory: Path, *, is_teacher: bool = False) -> None:
+    """A teacher only gives its table to another node."""
     from pyminuteman import VIP, Backend, VIPSettings, open_node  # noqa: PLC0415 - see above
 
     def set_vips(document: Document) -> None:
@@ -63,15 +64,39 @@ def run_node(directory: Path) -> None:
             vips.append(VIP.tcp(row["vip"], VIP_PORT, backends, VIPSettings(second_chance=False)))
         node.set_vips(vips, timeout_seconds=PATIENCE_SECONDS)
 
-    settings = json.loads((directory / "settings.json").read_text())
+    options = json.loads((directory / ("teacher.json" if is_teacher else "options.json")).read_text())
+    if is_teacher:
+        from pyminuteman.testing.fake_kernel import FakeKernel  # noqa: PLC0415 - see above
+
+        options["kernel"] = FakeKernel(real_checks=True)
     print_clocks()
-    with open_node(state_directory=directory / "state", settings=settings) as node:
+    with open_node(**options) as node:
         follow(directory, set_vips)
 
 
+def run_learner(directory: Path) -> None:
+    """It cannot know when it has the whole table, so it prints its clocks after each write to the kernel."""
+    from pyminuteman import open_node  # noqa: PLC0415 - see above
+    from pyminuteman.ipvs import NetlinkBackend  # noqa: PLC0415 - see above
+
+    execute = NetlinkBackend.execute
+
+    def execute_and_print(*words: Any, **more: Any) -> Any:
+        result = execute(*words, **more)
+        print_clocks()
+        return result
+
+    NetlinkBackend.execute = execute_and_print
+    print_clocks()
+    with open_node(**json.loads((directory / "options.json").read_text())):
+        sys.stdin.read()
+
+
 def main(lane: str, directory: str) -> None:
-    if lane == "node":
-        run_node(Path(directory))
+    if lane in {"node", "teacher"}:
+        run_node(Path(directory), is_teacher=lane == "teacher")
+    elif lane == "learner":
+        run_learner(Path(directory))
     else:
         run_table(Path(directory), cached=lane == "cached-table")
 
