@@ -20,7 +20,7 @@ from pyminuteman.host.announcements import VIPAddresses
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import VIPFirewall
 from pyminuteman.host.filter.sets import NOTHING, Listed, Port
-from pyminuteman.host.filter.step import read_table
+from pyminuteman.host.filter.step import read_services
 from pyminuteman.host.floating import leases
 from pyminuteman.host.interfaces.links import Announce
 from pyminuteman.host.options import HostSettings
@@ -109,7 +109,7 @@ class Listing:
             self._leased = frozenset(lease.address for lease in leases.leases_among(present, floating))
             self._elsewhere = self._elsewhere.difference(floating) | leases.used_by_others(present, floating)
         if with_services:
-            self._there = frozenset(service.key for service in read_table(self._netns))
+            self._there = read_services(self._netns)
             self._ours &= self._there
 
     def _masqueraded_by(self, firewall: VIPFirewall) -> Listed:
@@ -117,7 +117,7 @@ class Listing:
         if current.all_but is None:
             return current
         # The catch-all ends now, so it says nothing about services that come later.
-        there = Listed.of((), (service.key for service in read_table(self._netns))).ports
+        there = Listed.of((), read_services(self._netns)).ports
         return replace(NOTHING, shared=frozenset(filter(current.masquerades, there)))
 
     def _is_direct(self, inherited: Listed, key: ServiceKey) -> bool:
