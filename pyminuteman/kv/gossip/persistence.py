@@ -182,6 +182,7 @@ class StoreDatabase:
             )
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")
+        connection.execute("PRAGMA cache_size = -256")  # in kB. It is read only at the start, and the default is 2 MB.
         if not tables:
             if self._was_there:  # SQLite takes an empty file for a new database
                 self._note_loss("is empty")
@@ -270,8 +271,9 @@ def _write_logs(connection: sqlite3.Connection, logs: Iterable[StoredLog]) -> No
             execute("DELETE FROM owners WHERE owner = ?", (log.owner,))
         for at in range(0, len(log.puts), _ROWS_AT_ONCE):
             puts = log.puts[at : at + _ROWS_AT_ONCE]
-            rows = ", ".join(["(?1, ?, ?, ?)"] * len(puts))
-            execute(f"REPLACE INTO entries VALUES {rows}", (log.owner, *chain.from_iterable(puts)))  # noqa: S608 - only marks
+            rows = ", ".join(["(?, ?, ?)"] * len(puts))
+            statement = f"REPLACE INTO entries SELECT ?, * FROM (VALUES {rows})"  # noqa: S608 - only marks
+            execute(statement, (log.owner, *chain.from_iterable(puts)))
         executemany("DELETE FROM entries WHERE owner = ? AND key = ?", ((log.owner, key) for key in log.deletes))
 
 
