@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import socket
 import subprocess
+from dataclasses import replace
 
 import pytest
+import trio
 
 from pyminuteman import VIP, Backend, open_node
 from pyminuteman.controller import loop
@@ -68,3 +70,29 @@ async def test_a_failure_does_not_wait_for_the_verdicts_of_the_others():
         await node.set_vips([*VIPS, with_dead])
         await until_async(lambda: rows(kernel)["198.18.1.1:80"] == {"10.70.0.1": 1, "10.70.0.2": 0})
         assert parts_of(node).runner.monitor.expects_many_verdicts
+
+
+async def test_a_vip_never_lacks_backends_while_all_are_replaced_and_other_keys_change(monkeypatch):
+    sizes, decide = set(), Controller.decide
+
+    def noting(controller, *words):
+        result = yield from decide(controller, *words)
+        sizes.update(len(resolution.vip.backends) for resolution in result[0].resolutions.values())
+        return result
+
+    async with open_node(kernel=FakeKernel()) as node:
+        await node.set_vips(VIPS)
+        monkeypatch.setattr(Controller, "decide", noting)
+        store = parts_of(node).runner.store
+        change_own = store.change_own
+
+        async def with_another_key(changes):
+            if None in changes.values():  # the watch gets it in one batch with the removals
+                changes = {**changes, "other": str(len(sizes)).encode() + next(iter(changes)).encode()}
+            await change_own(changes)
+            await trio.sleep(0.05)  # the watch runs between the parts
+            parts_of(node).runner.wake()
+
+        monkeypatch.setattr(store, "change_own", with_another_key)
+        await node.set_vips([vip.with_backends(replace(one, port=CLOSED_PORT) for one in vip.backends) for vip in VIPS])
+    assert min(sizes) == 10
