@@ -9,9 +9,10 @@ from typing import Any, Final
 
 import trio
 
+from pyminuteman._system.libc import trim_heap
 from pyminuteman._system.listening import HELD_SOCKETS
 from pyminuteman.config.settings import Configuration
-from pyminuteman.daemon.heap import collect_daily, trim_heap
+from pyminuteman.daemon.heap import collect_daily
 from pyminuteman.daemon.held_sockets import held_sockets
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader

@@ -8,7 +8,6 @@ between them and the heap fragments, as `make soak` has shown.
 from __future__ import annotations
 
 import gc
-from contextlib import suppress
 from random import uniform
 from typing import Final
 
@@ -37,12 +36,6 @@ def keep_heap_dense() -> None:
     mallopt(_M_ARENA_MAX, 1)
     mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
     mallopt(_M_TRIM_THRESHOLD, _TOP_BYTES)
-
-
-def trim_heap() -> None:
-    """Return the free pages inside the heap to the system, which ``free`` does only for those at its top. Only with glibc."""
-    with suppress(AttributeError):
-        libc().malloc_trim(0)
 
 
 _DAY_SECONDS: Final = 86_400.0

@@ -88,7 +88,7 @@ def test_free_pages_inside_the_heap_are_returned() -> None:
     program = r"""
 import re
 from pathlib import Path
-from pyminuteman.daemon.heap import trim_heap
+from pyminuteman._system.libc import trim_heap
 
 def resident():
     return int(re.search(r"RssAnon:\s+(\d+)", Path("/proc/self/status").read_text())[1])
