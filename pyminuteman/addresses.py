@@ -57,6 +57,11 @@ def canonical_address(address: Address) -> str:
     Raises:
         ValueError: Not an IP address.
     """
+    if type(address) is str and ":" not in address:  # the usual case, without a further call
+        try:
+            return _shared_address(IPV4, inet_pton(IPV4, address))
+        except (OSError, ValueError):
+            pass  # the parser words the error
     return _shared_address(*parse_address(address))
 
 

@@ -9,8 +9,8 @@ from operator import itemgetter
 from typing import Final
 
 _BLOCK: Final = 512
-_MANY: Final = 16
-"""When more than a sixteenth of the keys change, sorting from scratch is cheaper."""
+_MANY: Final = 12
+"""When more than a twelfth of the keys change, sorting from scratch is cheaper."""
 
 
 class SortedKeys:

@@ -54,20 +54,21 @@ class SortedResults(Generic[K]):
     def update(self, changed: Mapping[K, Health], gone: Iterable[K]) -> None:
         for key in gone:
             self.all.pop(key, None)
-            self._take(key)
+            for group in (self.failing, self.undecided, self._passing):
+                group.pop(key, None)
         self.all.update(changed)
+        # A key is hashed only for the groups that may have it. In a first load, that is at most one.
+        groups = [group for group in (self.undecided, self._passing) if group]
         for key, health in changed.items():
-            name = self._take(key)
+            name = ""
+            for group in groups:
+                name = name or group.pop(key, "")
+            if not name and self.failing:
+                self.failing.pop(key, None)
             if health.confirmed and not health.healthy:
                 self.failing[key] = health
             else:
                 (self._passing if health.confirmed else self.undecided)[key] = name or self.key_of_pass(key)
-
-    def _take(self, key: K) -> str:
-        """Take a result out of its group. Return the key of its pass, if that is known."""
-        if self.failing:
-            self.failing.pop(key, None)
-        return self.undecided.pop(key, "") or self._passing.pop(key, "")
 
     def entries_of_passes(self, without: Iterable[K] = ()) -> dict[str, bytes]:
         """The entries by which a node shares the passes."""
