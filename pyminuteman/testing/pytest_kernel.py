@@ -147,9 +147,12 @@ class _OuterRun:
             yield self._unavailable(item, reason)
             return
         option, mark = self._config.getoption, item.get_closest_marker("kernel")
-        if mark and mark.kwargs.get("fresh") and self._inner is not None and self._place != "host":
-            self._wanted_starts += 1
-            self._end(at_once=False)
+        if self._inner is not None and self._place != "host":
+            # A kernel that cannot delete a device loads no further module, so a later test would hang.
+            is_stuck = "unregister_netdevice: waiting for" in self._inner.last_words()
+            if is_stuck or (mark and mark.kwargs.get("fresh")):
+                self._wanted_starts += 1
+                self._end(at_once=is_stuck)
         end = _now() + option("--kernel-timeout") - self._spent_seconds
         inner = self._running_inner(end - _now())
         if inner is None:

@@ -358,6 +358,25 @@ def test_a_test_may_have_a_guest_that_has_run_no_other(project: Project) -> None
 
 
 @pytest.mark.usefixtures("guest")
+def test_a_guest_that_cannot_delete_a_device_is_replaced(project: Project) -> None:
+    project.write(
+        "test_stuck.py",
+        """
+        import pathlib, time, pytest
+        def life(): return pathlib.Path("/proc/sys/kernel/random/boot_id").read_text()
+        @pytest.mark.kernel
+        def test_first():
+            pathlib.Path("first").write_text(life())
+            pathlib.Path("/dev/kmsg").write_text("<0>unregister_netdevice: waiting for eth0 to become free\\n")
+            time.sleep(1)
+        @pytest.mark.kernel
+        def test_next(): assert life() != pathlib.Path("first").read_text()
+        """,
+    )
+    assert outcomes(project.pytest(IN_GUEST, "-v")) == {"test_first": ["PASSED"], "test_next": ["PASSED"]}
+
+
+@pytest.mark.usefixtures("guest")
 def test_any_kernel_is_the_one_that_was_named(project: Project) -> None:
     project.write(
         "test_any.py",
