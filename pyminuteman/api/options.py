@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from pyminuteman._system.client_identity import user_name
 from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman._util.encodings import decode
 from pyminuteman.addresses import Endpoint
@@ -136,10 +137,18 @@ def _read_private(path: Path) -> str:
             return decode(os.read(descriptor, _MAX_FILE_BYTES))
         finally:
             os.close(descriptor)
+    except PermissionError:
+        raise _closed(path) from None
     except OSError as error:
         raise ConfigurationError(path, "", f"cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:
         raise ConfigurationError(path, "", "is not text") from None
+
+
+def _closed(path: Path) -> ConfigurationError:
+    user = user_name(os.geteuid())
+    remedy = f"run: chown {user.removeprefix('uid ')} {path}, and let that user enter its directory"
+    return ConfigurationError(path, "", f"cannot be read: Permission denied for the user {user}; {remedy}")
 
 
 def tls_context(options: ApiOptions) -> ssl.SSLContext | None:
@@ -152,6 +161,13 @@ def tls_context(options: ApiOptions) -> ssl.SSLContext | None:
         return None
     import ssl  # noqa: PLC0415 - slow to import, and few have a certificate
 
+    for file in filter(None, (options.cert, options.key, options.client_ca)):  # OpenSSL does not say which file it was
+        try:
+            os.close(os.open(file, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK))
+        except PermissionError:
+            raise _closed(file) from None
+        except OSError:
+            break  # OpenSSL reports it below
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["http/1.1"])

@@ -14,7 +14,7 @@ from typing import Protocol
 import trio
 
 from pyminuteman._util.strings import abbreviate
-from pyminuteman.api.options import ApiOptions
+from pyminuteman.api.options import ApiOptions, load_tokens, tls_context
 from pyminuteman.config.changes import describe_changes, in_force
 from pyminuteman.config.checks import Remark
 from pyminuteman.config.load import all_remarks
@@ -99,6 +99,10 @@ class Reloader:
 
     def _validate(self) -> _PendingReload:
         loaded = self.load()
+        # New files count only after a restart, which would then fail. Only this process has the daemon's rights.
+        if loaded.api.token_file is not None:
+            load_tokens(loaded.api.token_file)
+        tls_context(loaded.api)
         config = in_force(self.parts.configurator.config, loaded)
         prepared = self.parts.configurator.prepare(config)
         return _PendingReload(

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import os
 import pwd
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 
+from pyminuteman.api.options import ApiOptions, load_tokens, tls_context
 from pyminuteman.cli import main
+from pyminuteman.errors import ConfigurationError
 from pyminuteman.vips import check_files
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 
@@ -59,3 +62,31 @@ def test_check_config_names_a_vip_file_that_the_service_cannot_read(script, tmp_
     assert f"who cannot read '{file}'" in warnings(tmp_path, capsys, text)
     file.chmod(0o644)
     assert "cannot read" not in warnings(tmp_path, capsys, text)
+
+
+def test_check_config_judges_the_token_file_for_the_service(script, tmp_path, capsys):
+    script.write_text("read " + "7" * 64)
+    script.chmod(0o600)
+    text = f'api.tcp = "127.0.0.1:61421"\napi.token_file = "{script}"'
+    assert f"api.token_file: the service runs as the user daemon, who cannot read '{script}'" in warnings(
+        tmp_path, capsys, text
+    )
+
+
+@pytest.mark.parametrize("key", ["token_file", "cert", "key", "client_ca"])
+def test_a_file_of_the_api_that_is_closed_to_the_daemon_is_named_with_a_remedy(key, tmp_path, monkeypatch):
+    files = {name: tmp_path / name for name in ("token_file", "cert", "key", "client_ca")}
+    for path in files.values():
+        path.write_text("7" * 64)
+        path.chmod(0o600)
+    usual_open = os.open
+
+    def closed_open(path, *words):  # tests may run as root, to whom no file is closed
+        if path == files[key]:
+            raise PermissionError
+        return usual_open(path, *words)
+
+    monkeypatch.setattr(os, "open", closed_open)
+    read = partial(load_tokens, files[key]) if key == "token_file" else partial(tls_context, ApiOptions(**files))
+    with pytest.raises(ConfigurationError, match=f"Permission denied for the user .*; run: chown .* {files[key]},"):
+        read()

@@ -472,6 +472,18 @@ class API:
 
 
 @pytest.mark.trio
+async def test_a_reload_tries_a_token_file_that_only_a_restart_would_use(files: Files) -> None:
+    token = files.directory / "token"
+    async with bench(files) as one:
+        files.sections["api"] += f'\ntcp = "127.0.0.1:61421"\ntoken_file = "{token}"'
+        with pytest.raises(ConfigurationError, match="token: cannot be read"):
+            await one.reload()
+        token.touch(0o600)
+        token.write_text("read " + "7" * 64)
+        assert any("api.token_file" in line for line in (await one.reload()).restart)
+
+
+@pytest.mark.trio
 async def test_a_reload_applies_api_settings_unless_a_file_is_invalid(files: Files) -> None:
     async with bench(files) as one:
         api = one.reloading.api = API()

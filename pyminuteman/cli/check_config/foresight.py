@@ -32,6 +32,11 @@ def host_remarks(config: Configuration) -> Iterator[Remark]:
             yield Remark(f"{key}.check", str(error))
         else:
             yield from (Remark(f"{key}.check", text) for text in closed_to_service([health.default_check]))
+    api = config.api
+    files = {"api.token_file": api.token_file, "api.cert": api.cert, "api.key": api.key, "api.client_ca": api.client_ca}
+    for key, file in files.items():
+        for text in closed_to_service([], [str(file or "")]):
+            yield Remark(key, f"{text}. The daemon would not start. Give the file to that user with chown")
     try:
         check_extra("daemon")
     except MissingExtra as error:
