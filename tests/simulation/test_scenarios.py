@@ -17,6 +17,8 @@ from pyminuteman.testing.simulation.runner import run_seed, seed_pool
 from pyminuteman.testing.simulation.scenarios import FAMILIES, family_of
 
 SEEDS = 200
+ONCE_FAILED = (719, 737)
+"""A replaced host whose contacts are all dead; a member that waited for a twin which was accused later."""
 STORIES_SHOWN = 2
 ALWAYS_JUDGED = {"ViewsBounded", "LinksSymmetric", "GraphConnected", "MembersAgree", "RoutesHold", "MulticastOnce"}
 ALSO_JUDGED = {
@@ -40,7 +42,7 @@ def pool() -> Iterator[Executor]:
 
 @pytest.mark.parametrize("family", FAMILIES)
 def test_the_cluster_converges_in_every_scenario(pool: Executor, family: str) -> None:
-    seeds = [seed for seed in range(SEEDS) if family_of(seed) == family]
+    seeds = [seed for seed in (*range(SEEDS), *ONCE_FAILED) if family_of(seed) == family]
     began = time.perf_counter()
     judged: Counter[str] = Counter()
     failed = []

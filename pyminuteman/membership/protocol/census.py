@@ -422,7 +422,7 @@ class Census:
         if accused in self.reach or record is None:
             return []
         self.table.void(accused)
-        return self.members.accused(record, now)
+        return [*self.members.accused(record, now), *self._admit_waiting(now)]
 
     def _mark_reachable(self, node: NodeId, now: float) -> list[Step]:
         record = self.table.known(node)  # never a LEFT record: that has no links, so it is unreachable
@@ -474,8 +474,7 @@ class Census:
             steps += self._on_path_found(node, now)
         for node in lost:
             steps += self._mark_unreachable(node, now)
-        for node in self.members.waiting:
-            steps += self._mark_reachable(node, now)
+        steps += self._admit_waiting(now)
         if self._hides_a_neighbour():
             steps += self.publish_deferred(now)
         orphans = [node for node in self.members.unreachable if node in lost and not self._is_accused(node)]
@@ -484,7 +483,13 @@ class Census:
     def judge(self, timer: OrphanDue | DownDue | ReturnDue, now: float) -> list[Step]:
         self._all = None
         record = self.table.record(timer.node)
-        return [] if record is None else self.members.judge(timer, record, now)
+        if record is None:
+            return []
+        return [*self.members.judge(timer, record, now), *self._admit_waiting(now)]
+
+    def _admit_waiting(self, now: float) -> list[Step]:
+        """Announce the members whose twin has gone since they arrived."""
+        return [step for node in self.members.waiting for step in self._mark_reachable(node, now)]
 
     def forget(self, now: float) -> list[Step]:
         self._all = None

@@ -112,7 +112,7 @@ class Simulation(Engine):
     def start(self, host: Host, *, contacts: Sequence[Endpoint] | None = None) -> None:
         """Start a process unless one runs: from the disk, or as a new node.
 
-        Contacts are the first hosts, unless given.
+        Contacts are the first hosts, unless given. A replaced host whose contacts are all dead gets a living one too.
         """
         if host.process is not None:
             return
@@ -145,8 +145,17 @@ class Simulation(Engine):
         self.truth.changed("start", (host,))
         self.tell(process.name, f"starts as {disk.id.short}, epoch {disk.epoch}")
         if contacts is None:
-            contacts = [other.endpoint for other in self.hosts[:CONTACTS] if other is not host]
+            contacts = self._contacts_for(host)
         self._carry_out(process, node.start(process.local_time(self.now), contacts=contacts, known=disk.known))
+
+    def _contacts_for(self, host: Host) -> list[Endpoint]:
+        others = [other for other in self.hosts if other is not host]
+        chosen = [other for other in self.hosts[:CONTACTS] if other is not host]
+        is_replacement = len(host.lives) > 1 and host.disk is not None and not host.disk.known
+        if is_replacement and all(other.process is None for other in chosen):
+            # Members do not look for a new node at a lost member's endpoint, so an operator would name one that runs.
+            chosen += [other for other in others if other.process is not None][:1]
+        return [other.endpoint for other in chosen]
 
     def kill(self, host: Host) -> None:
         """Kill the process without notice. Its known peers stay on disk."""
