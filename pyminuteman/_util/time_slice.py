@@ -28,13 +28,14 @@ class TimeSlice:
     """The time that a task may run before it yields to the event loop."""
 
     def __init__(self) -> None:
-        self._ends_at = trio.current_time() + SLICE_SECONDS
+        self._now = trio.lowlevel.current_clock().current_time  # looked up once, because it is read after every piece
+        self._ends_at = self._now() + SLICE_SECONDS
 
     async def pause_if_over(self) -> None:
         """Yield to other tasks if the slice is used up. Call this between units of work."""
-        if trio.current_time() >= self._ends_at:
+        if self._now() >= self._ends_at:
             await trio.lowlevel.checkpoint()
-            self._ends_at = trio.current_time() + SLICE_SECONDS
+            self._ends_at = self._now() + SLICE_SECONDS
 
 
 class Rest:

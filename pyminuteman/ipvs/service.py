@@ -150,7 +150,7 @@ class ServiceKey(records.Packed):
         """Unpack the first 24 bytes of a record from the kernel, without validation."""
         by_mark, family, protocol, address, port = records.SERVICE_KEY.unpack_from(packed)
         self = cls.__new__(cls)
-        known = Protocol(protocol) if protocol in Protocol._value2member_map_ else protocol
+        known = Protocol._value2member_map_.get(protocol, protocol)
         object.__setattr__(self, "protocol", None if by_mark else known)
         object.__setattr__(self, "address", "" if by_mark else format_address(address[: 4 if family == IPV4 else 16]))
         object.__setattr__(self, "port", int.from_bytes(port, "big"))

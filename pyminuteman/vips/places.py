@@ -26,9 +26,10 @@ def possible_places(backend: Backend, own_addresses: Container[str]) -> tuple[Ba
 
 def place_of_backend(vip: VIP, backend: Backend, own_addresses: Container[str]) -> BackendKey:
     """The endpoint at which this host reaches a backend."""
-    inside = place_inside(backend, own_addresses)
-    if inside is None:
+    if backend.local is None:
         return backend.key
     if vip.settings.forward is not ForwardingMethod.MASQUERADE:  # only masquerading can change the port
         return backend.key
-    return inside if inside.family == backend.key.family else backend.key
+    if backend.local.family != backend.key.family:
+        return backend.key
+    return place_inside(backend, own_addresses) or backend.key

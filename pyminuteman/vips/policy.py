@@ -285,20 +285,21 @@ class Policy:
     ) -> tuple[RefusalReason, str] | None:
         places = [backend.key] if backend.local is None else [backend.key, backend.local]
         for place in places:
-            if kind := self._denied(place.address):
+            address = place.address
+            may_be_denied = self.denied.texts or ":" in address or address.partition(".")[0] in _NEVER_BEGINS
+            if may_be_denied and (kind := self._denied(address)):  # the first test is far cheaper than parsing the address
                 return RefusalReason.DENIED_BACKEND, kind
-            if place.port in self.guarded_ports and (place.address in hosts or place.address == backend.agent):
-                return RefusalReason.GUARDED_PORT, f"port {place.port} of {place.address}"
-            if place.address in claim.vouched:
+            if place.port in self.guarded_ports and (address in hosts or address == backend.agent):
+                return RefusalReason.GUARDED_PORT, f"port {place.port} of {address}"
+            if address in claim.vouched:
                 continue
-            if rule is None or place.address not in rule.backend_networks:
-                return RefusalReason.BACKEND, place.address
+            if rule is None or address not in rule.backend_networks:
+                return RefusalReason.BACKEND, address
         return None
 
     def _denied(self, address: str) -> str:
         """The description of a denied address; empty if it is allowed."""
-        may_be_forbidden = ":" in address or address.partition(".")[0] in _NEVER_BEGINS  # far cheaper than parsing it
-        if may_be_forbidden and (kind := forbidden_kind(address)):
+        if kind := forbidden_kind(address):
             return kind
         return "denied by the policy" if self.denied.texts and address in self.denied else ""
 

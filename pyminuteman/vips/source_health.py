@@ -27,7 +27,8 @@ def is_unhealthy(backend: Backend) -> bool:
 
 def order_at_start(vip: VIP, in_use: Iterable[BackendKey]) -> FailureOrder:
     """The order of failures after a restart: the backends that the kernel had in use were healthy last."""
-    if not any(map(is_unhealthy, vip.backends)):
+    halted = [backend for backend in vip.backends if backend.is_halted]
+    if not any(map(is_unhealthy, halted)):
         return {}
     return dict.fromkeys(in_use, _BEFORE_THE_START)
 

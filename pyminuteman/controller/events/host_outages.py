@@ -58,7 +58,8 @@ class HostOutages:
             self._backends.pop(key, None)
         for key, resolution in are.items():
             old, new = self._backends.pop(key, set()), set[BackendKey]()
-            host_of = {backend.key: backend.agent or backend.address for backend in resolution.vip.backends}
+            backends = resolution.vip.backends if resolution.exclusions else ()
+            host_of = {backend.key: backend.agent or backend.address for backend in backends}
             for exclusion in resolution.exclusions:
                 if exclusion.reason in _CAUSES:
                     new.add(exclusion.backend)

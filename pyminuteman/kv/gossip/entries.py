@@ -22,7 +22,7 @@ from dataclasses import replace
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.kv.gossip.messages import Change, LogPart
+from pyminuteman.kv.gossip.messages import CHANGE_OVERHEAD_BYTES, Change, LogPart
 from pyminuteman.kv.gossip.versions import Ranges
 
 TOMBSTONES_KEPT: Final = 256
@@ -242,9 +242,9 @@ class Log:
 def cut(whole: LogPart, part_bytes: int) -> Iterator[LogPart]:
     """Split into parts of about ``part_bytes`` of keys and values (more if a single value is larger)."""
     low, begin, size = whole.low, 0, 0
-    for end, change in enumerate(whole.changes, start=1):
-        size += change.size
+    for end, (version, key, value) in enumerate(whole.changes, start=1):
+        size += len(key) + len(value or b"") + CHANGE_OVERHEAD_BYTES
         if size >= part_bytes and end < len(whole.changes):
-            yield replace(whole, low=low, high=change.version, changes=whole.changes[begin:end])
-            low, begin, size = change.version, end, 0
+            yield replace(whole, low=low, high=version, changes=whole.changes[begin:end])
+            low, begin, size = version, end, 0
     yield replace(whole, low=low, changes=whole.changes[begin:])

@@ -20,6 +20,10 @@ HASH_BYTES: Final = 8
 among 10,000 states has a chance of one in 10^11, and lasts until the next change."""
 
 
+CHANGE_OVERHEAD_BYTES: Final = 8
+"""About what a change takes on the wire beside its key and value."""
+
+
 class Change(NamedTuple):
     """One change in an owner's log: a put, or a delete if ``value`` is None."""
 
@@ -30,7 +34,7 @@ class Change(NamedTuple):
     @property
     def size(self) -> int:
         """About how many bytes it takes on the wire."""
-        return len(self.key) + len(self.value or b"") + 8
+        return len(self.key) + len(self.value or b"") + CHANGE_OVERHEAD_BYTES
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,7 +32,7 @@ class Watched(Host):
             self.run(1)
             if WEB not in self.table.routed:  # otherwise IPVS sees no packet of the server
                 self.packets += packets_a_second
-            if self.watch.follow(self._statistics() if self.watch.needs_counters() else {}, self.now):
+            if self.watch.follow(self._statistics() if self.watch.services_to_read() else {}, self.now):
                 self.finds(with_clients=self.watch.with_clients)
                 self.decide()
             if self.states.decision.cuts.dead:
@@ -105,6 +105,14 @@ def test_a_host_without_open_connections_is_not_probed_and_costs_one_reading() -
     host.open = 0
     assert host.seconds_until_cut() is None
     assert (host.readings, host.times(key(1, DAEMON_PORT))) == (1, [])
+
+
+def test_only_the_services_of_the_silent_host_are_read() -> None:
+    beside = VIP(VIPKey(WEB.protocol, WEB.host, 81), (Backend(FIRST.address, 81),))
+    elsewhere = VIP(VIPKey(WEB.protocol, WEB.host, 82), (Backend("10.0.0.2", 82),))
+    host = Watched(FIRST, beside, elsewhere)
+    host.run(3)
+    assert sorted(service.port for service in host.watch.services_to_read()) == [80, 81]
 
 
 def test_the_hosts_of_members_and_this_one_are_left_to_their_daemons() -> None:

@@ -84,22 +84,32 @@ class OpenConnections:
         """A backend that is out gets no new connections, so the counters need not be read again for these."""
         self._packets: dict[str, int] = {}
 
-    async def watch(self, read: Callable[[], Awaitable[Statistics]], on_news: Callable[[], object]) -> NoReturn:
+    async def watch(self, read: Callable[[list[ServiceKey]], Awaitable[Statistics]], on_news: Callable[[], object]) -> NoReturn:
         """Run until cancelled."""
         while True:
             await wait_for_tick(_LOOK_SECONDS)
-            statistics = await read() if self.needs_counters() else {}
+            services = self.services_to_read()
+            statistics = await read(services) if services else {}
             if self.follow(statistics, trio.current_time()):
                 on_news()
 
-    def needs_counters(self) -> bool:
+    def services_to_read(self) -> list[ServiceKey]:
+        """The services with a backend on a host that is in question. A packet for any of them is a sign of life."""
         self._out = self._states.out_without_daemon()
         self._without_clients &= self._out
-        return self._out != self._without_clients
+        hosts = self._hosts()
+        if not hosts:
+            return []
+        table = self._states.table
+        vips = [key for key, vip in table.vips.items() if hosts & {backend.address for backend in vip.backends}]
+        return [service for key in vips for service in table.service_keys(key)]
+
+    def _hosts(self) -> set[str]:
+        return {key.address for key in self._out - self._without_clients}
 
     def follow(self, statistics: Statistics, now: float) -> bool:
         """Take in the kernel's counters, which are empty if they were not read. Return whether to decide again."""
-        hosts = {key.address for key in self._out - self._without_clients}
+        hosts = self._hosts()
         with_clients: set[BackendKey] = set()
         packets: dict[str, int] = {}
         for key, service in statistics.items():
