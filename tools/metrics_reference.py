@@ -7,6 +7,7 @@ import sys
 from pyminuteman.server.metrics.exposition import COUNTER, GAUGE
 from pyminuteman.server.metrics.parts import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.server.metrics.process import PROCESS
+from pyminuteman.server.metrics.subjects import SUBJECTS
 from pyminuteman.server.metrics.table import ANSWERS, METRICS
 from pyminuteman.server.metrics.traffic import BACKENDS, LATENCY, OUTCOMES, SERVICES
 
@@ -61,6 +62,7 @@ def main() -> None:
     own = [(metric.name, metric.kind, metric.labels, metric.text) for metric in (*METRICS, ANSWERS)]
     parts = [
         HEAD,
+        table("What is broken", [(metric.name, metric.kind, metric.labels, metric.text) for metric in SUBJECTS]),
         table("The node, its kernel and its host", own),
         table("Traffic", [*traffic, (LATENCY.name, LATENCY.kind, "service", LATENCY.text)]),
     ]

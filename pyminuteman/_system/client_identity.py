@@ -5,7 +5,9 @@ The kernel records a unix peer's credentials when it connects, and they cannot b
 
 from __future__ import annotations
 
+import os
 import pwd
+import re
 import socket
 import sys
 from dataclasses import dataclass, replace
@@ -16,6 +18,8 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:  # `minuteman leave` needs no event loop
     import trio
 
+SUDO_HEADER: Final = "minuteman-sudo-user"
+"""In it, root tells the daemon on whose behalf it acts."""
 _UCRED: Final = Struct("iII")
 _SO_PEERGROUPS: Final = 59
 """From asm-generic/socket.h (Linux 4.13); Python has no name for it."""
@@ -77,6 +81,16 @@ def peer_of(connection: trio.socket.SocketType) -> Peer:
     whole = len(packed) // 4 * 4
     groups |= {int.from_bytes(packed[at : at + 4], sys.byteorder) for at in range(0, whole, 4)}
     return Peer(uid=uid, groups=frozenset(groups))
+
+
+def sudo_user() -> str:
+    """The user who has become root to run this process (``SUDO_USER`` in sudo(8)); empty if there is none."""
+    return as_user_name(os.environ.get("SUDO_USER", "")) if os.geteuid() == 0 else ""
+
+
+def as_user_name(text: str) -> str:
+    """The text, or nothing if it cannot be a user's name."""
+    return text if re.fullmatch(r"[!-~]{1,64}", text) else ""
 
 
 @lru_cache(maxsize=256)

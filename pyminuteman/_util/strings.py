@@ -37,6 +37,17 @@ def counted(count: int, singular: str, plural: str = "") -> str:
     return f"{count} {singular if count == 1 else plural or singular + 's'}"
 
 
+def duration_text(seconds: float) -> str:
+    """A duration for a sentence: ``0.4 s``, ``25 s``, ``3 min 20 s``, ``2 h 5 min``."""
+    if seconds < 1:
+        return f"{max(seconds, 0):.1f} s"
+    minutes, rest = divmod(round(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    if hours:
+        return f"{hours} h {minutes} min"
+    return f"{minutes} min {rest} s" if minutes else f"{rest} s"
+
+
 def printable(text: str, replacement: str = " ") -> str:
     """Replace control characters, line breaks included."""
     return "".join(char if char.isprintable() else replacement for char in text)

@@ -14,6 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, NoReturn, Self, TypeVar
 
+from pyminuteman._system.client_identity import SUDO_HEADER, sudo_user
 from pyminuteman._util.home_process import HomeProcess
 from pyminuteman.api import verbs
 from pyminuteman.api.client import DEFAULT_SOCKET
@@ -253,8 +254,12 @@ class AsyncDaemonClient:
         return await self._request("POST", route, answer, body=body | more)
 
     async def _request(self, method: str, route: str, answer: type[AnswerT], **request: Any) -> AnswerT:
+        headers = dict(_NO_KEEP_ALIVE)
+        if method == "POST" and (user := sudo_user()):
+            headers[SUDO_HEADER] = user
+
         async def exchange() -> bytes:
-            async with self._calls.http.stream(method, route, headers=_NO_KEEP_ALIVE, **request) as response:
+            async with self._calls.http.stream(method, route, headers=headers, **request) as response:
                 return await response.read()
 
         result = _decode(await self._in_turn(exchange, is_change=method != "GET"), answer, self._path)

@@ -22,6 +22,7 @@ from random import Random
 from typing import Any, BinaryIO, Final, NoReturn, Self, cast
 from weakref import WeakSet
 
+from pyminuteman._system.client_identity import SUDO_HEADER, sudo_user
 from pyminuteman._util.locks import holding
 from pyminuteman.api.client_errors import (
     DaemonError,
@@ -174,6 +175,8 @@ class Channel:
     def _send_once(self, method: str, path: str, body: Mapping[str, Any] | None) -> http.client.HTTPResponse:
         content = None if body is None else json.dumps(body).encode()
         headers = {} if content is None else {"content-type": "application/json"}
+        if content is not None and (user := sudo_user()):
+            headers[SUDO_HEADER] = user
         if self._is_stale():
             self._disconnect()
         reused = self._connection is not None

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -15,12 +15,14 @@ from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.addresses import format_endpoint, parse_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion
-from pyminuteman.cli.columns import Plain, aligned, because
+from pyminuteman.cli.columns import Plain, aligned, author, because
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, out
-from pyminuteman.cli.times import age
+from pyminuteman.cli.times import age, clock_time
+
+_FAILURES: Final = frozenset({"unhealthy", "ejected", "waiting", "lagging", "unreachable", "suspect", "down", "never_answered"})
 
 
 @click.command("backends", epilog=examples("minuteman backends tcp://198.18.0.1:80", "minuteman backends --out"))
@@ -29,18 +31,18 @@ from pyminuteman.cli.times import age
     "--out",
     "out_only",
     is_flag=True,
-    help="Show only the backends that are quiesced or out, and those that are kept in use because all of a VIP's fail.",
+    help="Show only the backends that fail or get no new connections, and the VIPs that have none.",
 )
 @socket_option
 @output("table", "json")
 def backends_command(*, vip: str | None, out_only: bool, path: Path, form: str) -> None:
-    """List the backends of all VIPs or of one VIP, and show why a backend is quiesced or out.
+    """List the backends of all VIPs or of one VIP, and show why a backend gets no connections, and since when.
 
     Name a VIP as tcp://198.18.0.1:80, as 198.18.0.1:80, or by its name.
 
-    A backend that is "in" takes new connections. One that is "quiesced" stays in the kernel with weight 0, so it keeps its open
-    connections and gets no new ones; -o json calls this state "held". One that is "out" is not in the kernel. Connections are
-    counted on this host only, and shown as active+inactive.
+    A backend that is "in" takes new connections. One that has "failed" does not work, and one that is "drained" was taken out
+    by an operator. An "idle" one gets no new connections for another reason, as a backup does. Connections are counted on this
+    host only, and shown as active+inactive.
     """
 
     def view(answer: Any) -> tuple[dict[str, Any], list[str]]:
@@ -67,7 +69,7 @@ def filter_backends(answer: dict[str, Any], vip: str | None, *, out_only: bool) 
             raise Stopped(f"there is no VIP {vip}; see 'minuteman vips list'")
     if out_only:
         vips = [entry | {"backends": _out_or_failing(entry)} for entry in vips]
-        vips = [entry for entry in vips if entry["backends"]]
+        vips = [entry for entry in vips if entry["backends"] or entry.get("outage")]
     return answer | {"vips": vips, "refused": refused, "conflicts": answer["conflicts"] if vip is None else []}
 
 
@@ -111,9 +113,10 @@ def backend_lines(backends: Plain, now: datetime) -> Iterator[str]:
     """Format each VIP with its backends, then refused claims and conflicts."""
     for vip in backends["vips"]:
         at = f" at {', '.join(vip['addresses']) or 'no address'}" if vip["name"] else ""
-        yield "  ".join(filter(None, (f"{vip['vip']}{at}", vip["scheduler"], vip.get("dns_name"))))
+        yield "  ".join(filter(None, (f"{vip_title(vip)}{at}", vip["scheduler"], vip.get("dns_name"))))
         yield from (f"  also at this host's port {place}" for place in vip.get("host_ports", ()))
-        yield from (f"  ! all backends are kept in use: {reason}" for reason in vip["failed_open"])
+        if note := outage_note(vip):
+            yield f"  ! {note}"
         yield from (f"  {line}" for line in aligned(_backend_row(backend, now) for backend in vip["backends"]))
         if not vip["backends"]:
             yield "  (no backends)"
@@ -127,11 +130,26 @@ def backend_lines(backends: Plain, now: datetime) -> Iterator[str]:
 def _backend_row(backend: Plain, now: datetime) -> tuple[str, ...]:
     weight = f"weight {backend['effective_weight']}"
     if backend["effective_weight"] != backend["weight"]:
-        weight += f" (of {backend['weight']})"
+        weight += f" (source: {backend['weight']})"
     connections = backend["connections"]
     open_ = "" if connections is None else f"{connections['active']}+{connections['inactive']} connections"
     place = backend_title(backend)
     return f"-> {place}", backend["node"] or backend["agent"] or "-", state_word(backend), weight, open_, why_out(backend, now)
+
+
+def vip_title(vip: Plain) -> str:
+    """``tcp://198.18.0.1:80``, or ``tcp://198.18.0.1:80 (shop)`` if it has a title."""
+    return f"{vip['vip']} ({vip['title']})" if vip.get("title") else str(vip["vip"])
+
+
+def outage_note(vip: Plain) -> str:
+    """What becomes of the clients of a VIP that has no working backend; empty for any other VIP."""
+    if vip["failed_open"]:
+        return "no backend works, so clients still go to those that have failed"
+    if not vip.get("outage"):  # an earlier daemon does not say
+        return ""
+    refused = f" ({counted(vip['refused'], 'connection')} so far)" if vip["refused"] else ""
+    return f"no backend is in use, so clients are refused{refused}"
 
 
 def backend_title(backend: Plain) -> str:
@@ -147,20 +165,25 @@ def names_of_backend(backend: Plain) -> set[str]:
 
 
 def state_word(backend: Plain) -> str:
-    """A backend's state for people, to whom "held" means a change that waits for confirmation."""
-    state: str = backend["state"]
-    return "quiesced" if state == "held" else state
+    """A backend's state for people, who ask why it is out, and not whether the kernel still has it."""
+    if backend["state"] != "in" and backend["drain"]:
+        return "drained"
+    if backend.get("failing", backend.get("cause") in _FAILURES):  # an earlier daemon does not say
+        return "failed"
+    return "in" if backend["state"] == "in" else "idle"
 
 
 def why_out(backend: Plain, now: datetime) -> str:
     """Explain a backend's exclusion or changed weight: reason, detail, slow start, overrides, health, second chances."""
     words = [": ".join(filter(None, (backend["reason"], backend["detail"])))]
+    if backend.get("since") and state_word(backend) in {"failed", "idle"}:  # a drain has a time of its own
+        words.insert(0, f"since {clock_time(backend['since'], now)} ({age(backend['since'], now)} ago)")
     if percent := backend.get("slow_start_percent"):
         words.append(f"slow start, {percent} %")
     if drain := backend["drain"]:
-        words.append(f"drained by {drain['by']} {age(drain['at'], now)} ago{because(drain['reason'])}")
+        words.append(f"drained by {author(drain)} {age(drain['at'], now)} ago{because(drain['reason'])}")
     if mark := backend.get("weight_set"):
-        words.append(f"weight {mark['weight']} set by {mark['by']} {age(mark['at'], now)} ago{because(mark['reason'])}")
+        words.append(f"weight {mark['weight']} set by {author(mark)} {age(mark['at'], now)} ago{because(mark['reason'])}")
     health = backend["health"]
     if health is not None and not health["healthy"]:
         when = "" if health["checked_at"] is None else f" {age(health['checked_at'], now)} ago"
@@ -169,8 +192,8 @@ def why_out(backend: Plain, now: datetime) -> str:
         words.append("not checked")
     if nodes := backend.get("listed_only_by"):
         words.append(f"listed only by {abbreviate(nodes)}")
-    if ejections := backend.get("ejections"):
-        words.append(f"ejected {counted(ejections, 'time')}")
+    if failures := backend.get("failures", backend.get("ejections")):
+        words.append(f"has failed {counted(failures, 'time')}")
     if retried := backend.get("retried"):
         words.append(f"{counted(retried, 'connection')} got a second chance")
     return "; ".join(filter(None, words))

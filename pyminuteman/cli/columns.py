@@ -19,6 +19,12 @@ def aligned(rows: Iterable[Sequence[object]]) -> Iterator[str]:
         yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=False)).rstrip()
 
 
+def author(mark: Plain) -> str:
+    """Who gave a drain or a weight, and where: ``alice on web1``."""
+    host = mark.get("host")  # an earlier daemon sends none
+    return f"{mark['by']} on {host}" if host else str(mark["by"])
+
+
 def because(reason: str) -> str:
     """An operator's reason as a parenthesised suffix, if there is one."""
     return f" ({reason})" if reason else ""

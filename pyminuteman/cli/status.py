@@ -52,6 +52,8 @@ def status_lines(status: Plain, now: datetime) -> list[str]:
     lines = [f"{status['state']}: node {node['name']} of cluster {status['cluster']}, at {node['endpoint']}"]
     lines.append(f"{status['software']}, up for {age(node['started_at'], now)}")
     lines += [f"  ! {problem['kind']}: {problem['text']}" for problem in status["problems"] if problem["kind"] != "held_back"]
+    findings = status.get("summary", {}).get("findings", ())  # an earlier daemon sends none
+    lines += [f"  ! empty: {finding['text']}" for finding in findings if finding["state"] == "empty"]
     lines += [f"  advice: {text}" for text in status.get("advice", ())]
     for held in held_back(status):
         option = f" --namespace {shlex.quote(held['namespace'])}" if held["namespace"] else ""
@@ -115,7 +117,7 @@ def _tables(status: Plain, now: datetime) -> Iterator[str]:
             if kernel["last_sync_at"] is None
             else f"synced {age(kernel['last_sync_at'], now)} ago",
             f"{kernel['draining']} draining",
-            f"{len(kernel['foreign'])} of others",
+            f"{counted(len(kernel['foreign']), 'service')} of other programs" if kernel["foreign"] else "",
             kernel["error"],
         )
         for kernel in status["kernel"]

@@ -16,3 +16,9 @@ def duration(seconds: float) -> str:
 def age(at: str | None, now: datetime) -> str:
     """The time since an RFC 3339 timestamp; ``-`` for None."""
     return "-" if at is None else duration((now - datetime.fromisoformat(at)).total_seconds())
+
+
+def clock_time(at: str, now: datetime) -> str:
+    """An RFC 3339 timestamp in local time, as the journal has it. The date is added unless it is today's."""
+    moment = datetime.fromisoformat(at).astimezone()
+    return moment.strftime("%H:%M:%S" if moment.date() == now.astimezone().date() else "%Y-%m-%d %H:%M:%S")

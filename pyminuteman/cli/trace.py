@@ -17,7 +17,7 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.backends import backend_lines, names_of, normalize_vip, state_word, why_out
+from pyminuteman.cli.backends import backend_lines, names_of, normalize_vip, outage_note, state_word, why_out
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.floating import FloatingAddress, ask_floating
@@ -114,9 +114,10 @@ def _ask_daemon(path: Path) -> tuple[list[_Known], list[Any], str]:
         for vip in answer["vips"]:
             rows = {Endpoint(row["address"], row["port"]): row for row in vip["backends"]}
             notes = [
-                f"Backend {at} is {state_word(row)}: {why_out(row, now)}" for at, row in rows.items() if row["state"] != "in"
+                f"Backend {at} ({state_word(row)}): {why_out(row, now)}" for at, row in rows.items() if row["state"] != "in"
             ]
-            notes += [f"All backends are kept in use: {reason}" for reason in vip["failed_open"]]
+            if vip["failed_open"]:
+                notes.append(outage_note(vip).capitalize())
             absent = tuple(at for at, row in rows.items() if row["state"] == "out")
             names = frozenset(name for name in names_of(vip) if _parsed(name) is None)
             names |= {f"{scheme}{name}:{vip['port']}" for name in names for scheme in ("", f"{vip['protocol']}://")}

@@ -46,20 +46,26 @@ class Commands(NodeOperations):
         """The last state that each source was given, which its runner may not have read yet."""
 
     async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
-        await self._write_override(overrides.drain(self._store, target, by=by, reason=reason, at=self._now()))
+        await self._write_override(overrides.drain(self._store, target, by=self._here(by), reason=reason, at=self._now()))
 
     async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
         # The drain of a node that the target has just replaced may not have passed to it yet.
         replaced = [node for node, successor in self._runner.departures.roster().successors.items() if successor == target]
         targets: list[OverrideTarget] = [*replaced, target]
         for drained in targets:
-            await self._write_override(overrides.undrain(self._store, drained, by=by, reason=reason, at=self._now()))
+            await self._write_override(
+                overrides.undrain(self._store, drained, by=self._here(by), reason=reason, at=self._now())
+            )
 
     async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> None:
-        await self._write_override(overrides.set_weight(self._store, target, weight, by=by, reason=reason, at=self._now()))
+        await self._write_override(
+            overrides.set_weight(self._store, target, weight, by=self._here(by), reason=reason, at=self._now())
+        )
 
     async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> None:
-        await self._write_override(overrides.clear_weight(self._store, target, by=by, reason=reason, at=self._now()))
+        await self._write_override(
+            overrides.clear_weight(self._store, target, by=self._here(by), reason=reason, at=self._now())
+        )
 
     async def forget(self, node: NodeId, *, by: str) -> None:
         """Make all nodes forget a member that is not heard, with its claims and its drain.
@@ -77,7 +83,7 @@ class Commands(NodeOperations):
         await self.undrain(node, by=by, reason="the member was forgotten")
         name = str(node) if member is None else member.record.name
         self._runner.events.emit(
-            "member_left", f"{name} was forgotten by {by or 'an operator'}", {"node": str(node), "name": name}
+            "member_left", f"{name} was forgotten by {self._here(by or 'an operator')}", {"node": str(node), "name": name}
         )
 
     async def confirm(self, namespace: str, identity: str) -> None:
@@ -139,6 +145,9 @@ class Commands(NodeOperations):
             raise NotNow(str(error)) from error
         with suppress(StoreError):  # retried with the next override
             await overrides.forget(self._store, before=self._now() - _UNDONE_SECONDS)
+
+    def _here(self, by: str) -> str:
+        return overrides.given_on(by, self._runner.membership.me.name)
 
     def _now(self) -> float:
         return self._runner.parts.clock()

@@ -31,6 +31,7 @@ KINDS: Final = (
     "partition",
     "stall",
     "vip_added",
+    "vip_changed",
     "vip_removed",
     "backend_out",
     "backend_in",
@@ -53,7 +54,20 @@ KINDS: Final = (
     "floating",
 )
 """All event kinds, for clients that subscribe by kind."""
+_LEVELS: Final = {
+    "member_down": logging.WARNING,
+    "isolated": logging.WARNING,
+    "partition": logging.WARNING,
+    "source_failing": logging.WARNING,
+    "source_stale": logging.WARNING,
+    "sync_failed": logging.WARNING,
+    "held_back": logging.WARNING,
+    "sync": logging.DEBUG,
+}
+"""In the log, where it is not INFO. The level of an event about backends depends on its cause."""
 
+EventMessage = tuple[str, str, dict[str, Any]]
+"""Kind, text and data of an event."""
 Emit = Callable[[str, str, Mapping[str, Any]], object]
 """An event callback: kind, text, data."""
 Describe = Callable[[], tuple[str, Mapping[str, Any]]]
@@ -154,5 +168,15 @@ class EventLog(EventRing):
 
     def emit_brief(self, kind: str, text: str, data: Mapping[str, Any], at: float) -> None:
         """Add an event for people alone."""
-        self.brief.add(kind, lambda: (text, data), at)
-        _log.info("%s: %s", kind, text, extra={"event": kind})
+        self.tell(kind, lambda: (text, data), at, _LEVELS.get(kind, logging.INFO))
+
+    def tell(self, kind: str, describe: Describe, at: float, level: int) -> None:
+        """Like :meth:`emit_brief`, but the text is built only if the log has this level, or somebody reads the event."""
+        self.brief.add(kind, describe, at)
+        if _log.isEnabledFor(level):
+            log_line(kind, level, describe()[0])
+
+
+def log_line(kind: str, level: int, text: str) -> None:
+    """Log a line in the form of an event."""
+    _log.log(level, "%s: %s", kind, text, extra={"event": kind})

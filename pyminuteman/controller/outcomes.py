@@ -6,6 +6,8 @@
 3. Connections beyond the limits are counted only as overflow.
 4. The kernel lists an ended connection for at least ten seconds. One that vanishes sooner, unexpired, was dropped with its
    backend: it has failed, unless it was half-open and its client gets another backend.
+5. The kernel does not say who has reset a connection. If the backend is known to refuse, it was the backend, and the connection
+   has failed.
 
 The rules, and what they miss, are in docs/internals/connection-outcomes.md.
 """
@@ -81,10 +83,11 @@ class Outcome:
     """The handshake completed."""
     failed: int = 0
     """The handshake never completed, or the backend was removed while the connection was open (then it is in ``opened``
-    too). Usually the backend did not answer; a client that never answers, as in a SYN flood, looks the same."""
+    too). Usually the backend refused it or did not answer; a client that never answers, as in a SYN flood, looks the same.
+    """
     reset: int = 0
-    """First seen after a RST, or last seen half-open and gone by a much later reading: refused, or opened and cut off. Not
-    counted in ``opened`` or ``failed``.
+    """First seen after a RST, or last seen half-open and gone by a much later reading, while the backend was not known to
+    refuse. Usually the client ended it. Not counted in ``opened`` or ``failed``.
     """
     undecided: int = 0
     """Currently half-open; a gauge."""
@@ -241,10 +244,17 @@ class Outcomes:
         self._undecided: dict[int, _HalfOpen] = {}
         self._lost: list[_HalfOpen] = []
         """Half-open connections that the kernel dropped; their clients may try again."""
+        self._refusing: Container[BackendKey] = ()
         self._read_at = -math.inf
         self._readings = self._unremembered = self._uncounted = 0
 
-    def observe(self, connections: Iterable[Connection], metrics: Mapping[str, TCPMetric], now: float) -> OutcomesReading:
+    def observe(
+        self,
+        connections: Iterable[Connection],
+        metrics: Mapping[str, TCPMetric],
+        now: float,
+        refusing: Container[BackendKey] = (),
+    ) -> OutcomesReading:
         """Process one complete reading of the connection table.
 
         Args:
@@ -252,7 +262,9 @@ class Outcomes:
                 other than TCP, which have no handshake that could fail.
             metrics: The kernel's tcp_metrics, by address; may be empty.
             now: Monotonic seconds.
+            refusing: The backends that are known to refuse connections.
         """
+        self._refusing = refusing
         before, half_open = self._decided, self._undecided
         decided: dict[int, _Decided] = {}
         undecided: dict[int, _HalfOpen] = {}
@@ -330,7 +342,10 @@ class Outcomes:
             row.failed += 1
             return
         if connection.state == _RESET:
-            row.reset += not has_failed
+            if row.backend in self._refusing:
+                row.failed += not has_failed
+            else:
+                row.reset += not has_failed
             return
         row.opened += 1
         metric = metrics.get(connection.destination)

@@ -48,7 +48,7 @@ async def announce_exit(membership: Membership, store: Store, leaves: Callable[[
                 with trio.move_on_after(_LEAVE_SECONDS):
                     await store.leave()
             else:
-                _log.info("stopping for a restart")
+                _log.info("stopping. The kernel keeps its table, and the other nodes expect this one back")
                 with trio.move_on_after(_ANNOUNCE_SECONDS):
                     await store.put_own(RESTARTING, b"")
                     await trio.sleep(_REPAIR_SECONDS)

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from pyminuteman._system.client_identity import user_name
+from pyminuteman._system.client_identity import sudo_user, user_name
 from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.home_process import HomeProcess
 from pyminuteman._util.nurseries import open_background
@@ -360,7 +360,7 @@ def _named(node: str, backend: str | Backend, vip: str | VIP | None) -> tuple[st
 
 async def _user() -> str:
     name: str = await trio.to_thread.run_sync(user_name, os.geteuid(), abandon_on_cancel=True)
-    return name
+    return sudo_user() or name
 
 
 def _backends(observation: Observation) -> schema.Backends:

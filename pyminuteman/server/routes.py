@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from pyminuteman._system.client_identity import user_name
+from pyminuteman._system.client_identity import SUDO_HEADER, as_user_name, user_name
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.api import schema
 from pyminuteman.controller.node_api import NodeAPI, NoSuchThing, NotNow, Reloaded
@@ -271,5 +271,7 @@ async def _caller(request: Request) -> str:
     access: Access = request.state.access
     if access.who or access.peer.uid is None:
         return access.who
+    if access.peer.is_root and (user := as_user_name(request.headers.get(SUDO_HEADER, ""))):  # others could blame anybody
+        return user
     name: str = await trio.to_thread.run_sync(user_name, access.peer.uid, abandon_on_cancel=True)
     return name

@@ -38,7 +38,7 @@ def lazy_list(rows: Iterator[T]) -> list[T]:
 
 def mark_view(mark: Override | None) -> schema.Mark | None:
     """An override's author, time and reason."""
-    return None if mark is None else schema.Mark(mark.by, rfc3339(mark.at), mark.reason)
+    return None if mark is None else schema.Mark(mark.by, rfc3339(mark.at), mark.reason, mark.host)
 
 
 # Status
@@ -221,6 +221,7 @@ def drains_view(observation: Observation) -> schema.Drains:
                 reason=progress.drain.reason,
                 connected=sorted(map(names, progress.connected)),
                 unknown=sorted(map(names, progress.unknown)),
+                host=progress.drain.host,
             )
         )
     return schema.Drains(drains=drains, unmatched=_unmatched(observation))
@@ -235,7 +236,7 @@ def _unmatched(observation: Observation) -> list[schema.Unmatched]:
         for backend in resolution.vip.backends:
             targets.difference_update(product((vip, None), (backend.key, backend.named_key)))
     return [
-        schema.Unmatched(str(key), None if vip is None else str(vip), weight, mark.by, rfc3339(mark.at), mark.reason)
+        schema.Unmatched(str(key), None if vip is None else str(vip), weight, mark.by, rfc3339(mark.at), mark.reason, mark.host)
         for ((vip, key), weight), mark in marks.items()
         if (vip, key) in targets
     ]

@@ -1,7 +1,7 @@
 """The status summary: the problems in a few words each, with their age and what they affect. Pure.
 
-Drains and backends of weight 0 are not problems, but a VIP left without a usable backend is, even on purpose. An isolated or
-starting node reports ``unknown``.
+Drains and backends of weight 0 are not problems, but a VIP left without a usable backend is always named, even if that is on
+purpose. An isolated or starting node reports ``unknown``.
 """
 
 from __future__ import annotations
@@ -14,38 +14,38 @@ from pyminuteman.api import schema
 from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.views.problems.cluster import troubled_members
-from pyminuteman.views.problems.vips import troubled_vips
-from pyminuteman.views.vip_state import is_failure
+from pyminuteman.views.problems.vips import idle_vips, shortage, shown_name, troubled_vips
+from pyminuteman.vips.failures import count_working, failing
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.names import vip_name
-from pyminuteman.vips.resolution import Reason, Resolution
+from pyminuteman.vips.resolution import Resolution
 
 _MAX_FINDINGS: Final = 5
 """Findings listed per kind; the rest are counted."""
 _MAX_NAMED: Final = 3
 """Nodes or VIPs that the web page's banner names. About so many fit on one line."""
+_WORDS: Final = {"out": "down"}
 _SHORTENED: Final = frozenset({"member", "backends", "failed_open"})
 """Kinds of problems that get a few words and a link here, in place of their whole text."""
-_FAILED_OPEN_TEXTS: Final = {
-    Reason.UNHEALTHY: "all backends fail their health checks, and are kept in use",
-    Reason.EJECTED: "connections from this host to all backends fail, and they are kept in use",
-    Reason.DOWN: "all backends are on unreachable hosts, and are kept in use",
-    Reason.LEFT: "all backends are on hosts that have left the cluster, and are kept in use",
-    Reason.SHUT_DOWN: "all backends are on hosts that were shut down, and are kept in use",
-    Reason.SUSPECT: "all backends are on hosts that have stopped answering, and are kept in use",
-}
 
 
 def summary_view(observation: Observation, state: str, problems: Sequence[schema.Problem]) -> schema.Summary:
     """Summarise a node, given the state and problems from its status."""
     members = _nodes(observation)
-    vips, vip_states = _vips(observation)
+    troubled = troubled_vips(observation)
+    vips, vip_states = _vips(observation, troubled[:_MAX_FINDINGS]), [state for state, _, _ in troubled]
     others = [_problem(observation, problem) for problem in problems if problem.kind not in _SHORTENED]
-    findings = [*_truncate(members, "node"), *vips, *_truncate(others, "problem")]
+    idle = idle_vips(observation)
+    empty = _truncate([_vip(observation, "empty", resolution) for resolution in idle[:_MAX_FINDINGS]], "empty VIP", len(idle))
+    findings = [*_truncate(members, "node"), *_truncate(vips, "VIP", len(troubled)), *_truncate(others, "problem"), *empty]
+    down = vip_states.count("out")
     brief = [
         *(counts_if_many([member.state for member in members], "node") or members),
-        *(counts_if_many(vip_states, "VIP") or vips),
+        # VIPs that are down are counted apart, so that a few of them keep their names among many that are degraded.
+        *(counts_if_many(vip_states[:down], "VIP") or vips[:down]),
+        *(counts_if_many(vip_states[down:], "VIP") or _vips(observation, troubled[down:])),
         *_truncate(others, "problem"),
+        *(counts_if_many(["empty"] * len(idle), "VIP") or empty),
     ]
     if "out" in vip_states or any(problem.kind == "sync_failed" for problem in problems):
         verdict = "bad"
@@ -69,7 +69,8 @@ def counts_if_many(states: Sequence[str], noun: str) -> list[schema.Finding]:
     if len(states) <= _MAX_NAMED:
         return []
     return [
-        schema.Finding(state, f"{_counted(count, noun)} {state}", None, None, None) for state, count in Counter(states).items()
+        schema.Finding(state, f"{_counted(count, noun)} {_WORDS.get(state, state)}", None, None, None)
+        for state, count in Counter(states).items()
     ]
 
 
@@ -116,26 +117,23 @@ def _nodes(observation: Observation) -> list[schema.Finding]:
     ]
 
 
-def _vips(observation: Observation) -> tuple[list[schema.Finding], list[str]]:
-    """Findings for the first VIPs that lack backends, and the states of all that do."""
-    troubled = troubled_vips(observation)
-    findings = [_vip(observation, *row) for row in troubled[:_MAX_FINDINGS]]
-    return _truncate(findings, "VIP", len(troubled)), [state for state, _, _ in troubled]
+def _vips(observation: Observation, troubled: Sequence[tuple[str, VIPKey, Resolution]]) -> list[schema.Finding]:
+    return [_vip(observation, state, resolution) for state, _, resolution in troubled]
 
 
-def _vip(observation: Observation, state: str, key: VIPKey, resolution: Resolution) -> schema.Finding:
-    total = len(resolution.vip.backends)
-    text = f"{total - len(resolution.exclusions) or 'none'} of {_counted(total, 'backend')} in use"
-    if resolution.failed_open:
-        text = _FAILED_OPEN_TEXTS[resolution.failed_open[0].reason]
-    return schema.Finding(state, f"{vip_name(key) or key}: {text}", _since(observation, key, resolution), None, str(key))
+def _vip(observation: Observation, state: str, resolution: Resolution) -> schema.Finding:
+    vip = resolution.vip
+    return schema.Finding(
+        state, f"{shown_name(vip)}{shortage(resolution)}", _since(observation, resolution), None, str(vip.key)
+    )
 
 
-def _since(observation: Observation, vip: VIPKey, resolution: Resolution) -> str | None:
-    """The time when the first of the missing backends went out."""
-    times = observation.state_times.get(vip)
-    missing = [exclusion.backend for exclusion in resolution.exclusions if is_failure(exclusion)]
-    return None if times is None or not missing else rfc3339(min(map(times.of, missing)))
+def _since(observation: Observation, resolution: Resolution) -> str | None:
+    """When the first of a VIP's failing backends failed; for a VIP that is down, the last."""
+    times = list(filter(None, (observation.since(resolution.vip.key, backend) for backend in failing(resolution))))
+    if not times:
+        return None
+    return rfc3339(min(times) if count_working(resolution) else max(times))
 
 
 def _drained(observation: Observation) -> list[schema.Finding]:
@@ -148,7 +146,7 @@ def _drained(observation: Observation) -> list[schema.Finding]:
     findings = [
         schema.Finding(
             "drained",
-            f"{name}{where} drained by {drain.by}" + (f": {drain.reason}" if drain.reason else ""),
+            f"{name}{where} drained by {drain.author}" + (f": {drain.reason}" if drain.reason else ""),
             rfc3339(drain.at),
             node,
             vip,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Annotated, Final, NamedTuple
 
@@ -13,6 +13,7 @@ from pyminuteman.api.structs import Struct
 from pyminuteman.controller.members.names import Names
 from pyminuteman.controller.operators.overrides import Override, by_address
 from pyminuteman.controller.outcomes import Outcome
+from pyminuteman.controller.second_chance.refusals import NO_REFUSALS
 from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import Destination, Protocol, ServiceKey
@@ -21,6 +22,7 @@ from pyminuteman.membership import Record
 from pyminuteman.views.node import lazy_list, mark_view
 from pyminuteman.views.vip_state import vip_state
 from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.failures import failing, outage
 from pyminuteman.vips.host_names import keys_of
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
@@ -91,6 +93,7 @@ class _Kernel(NamedTuple):
     all_fail: bool
     """No backend passes its health check."""
     slow_starts: Mapping[BackendKey, int]
+    failing: Container[BackendKey]
 
     def weight(self, backend: BackendKey, row: Destination) -> int:
         """The weight of a backend's row, without the scaling of a slow start."""
@@ -137,6 +140,9 @@ class _ViewBuilder:
             dns_name=self.observation.full_name(name) if is_resolved else "",
             settings=shown_settings(resolution.vip.settings, next(checks, None)),
             host_ports=[format_endpoint(port.address, port.port) for port in resolution.host_ports],
+            title=resolution.vip.settings.title,
+            outage=str(outage(resolution) or ""),
+            refused=self.observation.refused.get(key, NO_REFUSALS).total,
         )
 
     def partly_listed(self, claims: Sequence[Claim]) -> dict[BackendKey, list[str]]:
@@ -169,7 +175,7 @@ class _ViewBuilder:
             for row, stats in self.observation.statistics[service].destinations.items()
         }
         all_fail = any(failure.reason is Reason.UNHEALTHY for failure in resolution.failed_open)
-        kernel = _Kernel(services, rows, connections, all_fail, dict(resolution.slow_starts))
+        kernel = _Kernel(services, rows, connections, all_fail, dict(resolution.slow_starts), failing(resolution))
         partly_listed = self.partly_listed(self.claims.get(vip, ()))
         held = self.observation.desired.held_back.get(vip)
         held_back = set() if held is None else held.keys
@@ -201,7 +207,7 @@ class _ViewBuilder:
         connections = [kernel.connections[pair] for pair in pairs if pair in kernel.connections]
         # A backend that is out has no kernel row, but its failed connections still matter.
         outcomes = [observation.outcomes[pair] for pair in pairs if pair in observation.outcomes]
-        times = observation.state_times.get(vip)
+        since = observation.since(vip, key)
         agent: Record | None = self.nodes.get(backend.agent) if backend.agent else None
         return schema.Backend(
             address=key.address,
@@ -219,7 +225,7 @@ class _ViewBuilder:
             weight_set=None if mark is None else _set_weight(*mark),
             connections=_connections(connections) if connections and row is not None else None,
             outcomes=_outcomes(outcomes) if outcomes else None,
-            since=None if times is None else rfc3339(times.of(key)),
+            since=None if since is None else rfc3339(since),
             last_check=self.last_check(
                 vip, key, others=kernel.all_fail or (exclusion is not None and exclusion.reason is Reason.UNHEALTHY)
             ),
@@ -229,6 +235,8 @@ class _ViewBuilder:
             listed_only_by=listed_only_by,
             checked=is_checked(observation, vip, backend, self.claims.get(vip, ())),
             name=backend.name,
+            failing=key in kernel.failing,
+            failures=observation.failures_of(vip, key).times,
         )
 
     def detail(self, exclusion: Exclusion | None) -> str:
@@ -262,7 +270,7 @@ class _ViewBuilder:
 
 
 def _set_weight(weight: int, mark: Override) -> schema.SetWeight:
-    return schema.SetWeight(weight, mark.by, rfc3339(mark.at), mark.reason)
+    return schema.SetWeight(weight, mark.by, rfc3339(mark.at), mark.reason, mark.host)
 
 
 def _connections(counts: Sequence[Connections]) -> schema.Connections:

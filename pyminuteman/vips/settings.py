@@ -174,6 +174,13 @@ SETTINGS: Final = (
         schema={"type": "string", "maxLength": 255, "description": "host, or the name of a node tag."},
         words=lambda settings: f"prefers {settings.prefer}",
     ),
+    Setting(
+        key="title",
+        field="title",
+        read=lambda row, place: get(row, "title", place, str),
+        schema={"type": "string", "maxLength": 255, "description": "A name for people, which is shown beside the address."},
+        words=lambda settings: f'title "{settings.title}"',
+    ),
 )
 BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
 

@@ -9,6 +9,11 @@ from pyminuteman.vips.model import Backend, VIPSettings
 from pyminuteman.vips.settings import SETTINGS
 
 
+def with_title(name: object, title: str) -> str:
+    """A VIP's address or name with its title, if it has one: ``tcp://198.18.0.1:80 (shop)``."""
+    return f"{name} ({title})" if title else str(name)
+
+
 def shown_settings(settings: VIPSettings, check: object) -> dict[str, Any]:
     """Every setting, including the defaults. The check is given apart, since the store has it only without secrets."""
     return {setting.key: check if setting.key == "check" else setting.plain(settings) for setting in SETTINGS}

@@ -10,6 +10,7 @@ import click
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.application import Application, pass_application
+from pyminuteman.cli.backends import state_word
 from pyminuteman.cli.columns import Plain, aligned
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import output
@@ -22,7 +23,10 @@ from pyminuteman.vips.shown import value_text
 @output("table", "wide", "json")
 @pass_application
 def list_command(application: Application, *, path: Path, form: str) -> None:
-    """List the daemon's VIPs, how many of their backends are in, quiesced and out, and which sources define them.
+    """List the daemon's VIPs with their states, their numbers of backends, and the sources that define them.
+
+    A VIP is "up", "degraded" while some of its backends fail, "down" while none works, or "empty" while its source has none
+    that is ready.
 
     -o wide also shows the nodes that publish each VIP, and all its settings. To see each backend and why it is out, use
     'minuteman backends'.
@@ -36,18 +40,23 @@ def list_command(application: Application, *, path: Path, form: str) -> None:
 
 def vip_lines(backends: Plain, *, wide: bool) -> Iterator[str]:
     """A line per VIP. ``wide`` adds the claiming nodes and the settings."""
+    has_titles = any(vip.get("title") for vip in backends["vips"])
+    head = ("VIP", "STATE", "IN", "FAILED", "DRAINED", "IDLE", "ADDRESSES", "SOURCES")
+    # The title comes last, because it may have spaces.
     rows: list[Sequence[object]] = [
-        ("VIP", "IN", "QUIESCED", "OUT", "ADDRESSES", "SOURCES", *(("SCHEDULER", "CLAIMED BY") if wide else ()))
+        (*head, *(("SCHEDULER", "CLAIMED BY") if wide else ()), *(("TITLE",) if has_titles else ()))
     ]
     for vip in backends["vips"]:
-        states = [backend["state"] for backend in vip["backends"]]
+        words = [state_word(backend) for backend in vip["backends"]]
         rows.append(
             (
                 vip["vip"],
-                *(states.count(state) for state in ("in", "held", "out")),
+                _state(vip),
+                *(words.count(word) for word in ("in", "failed", "drained", "idle")),
                 ",".join([*vip["addresses"], *vip.get("host_ports", ())]) or "none",  # an earlier daemon sends no ports
                 ",".join(vip["sources"]) or "-",
                 *((vip["scheduler"], ",".join(vip["claimed_by"]) or "-") if wide else ()),
+                *((vip.get("title", ""),) if has_titles else ()),
             )
         )
     yield from aligned(rows)
@@ -55,6 +64,12 @@ def vip_lines(backends: Plain, *, wide: bool) -> Iterator[str]:
         if settings := vip.get("settings"):  # an earlier daemon sends none
             yield from ("", clean(vip["vip"]))
             yield from (f"  {line}" for line in aligned((key, _in_effect(vip, key)) for key in settings))
+
+
+def _state(vip: Plain) -> str:
+    if vip["failed_open"] or vip.get("state") == "out":
+        return "down"
+    return vip["state"] if vip.get("state") in {"degraded", "empty"} else "up"
 
 
 def _in_effect(vip: Plain, key: str) -> str:

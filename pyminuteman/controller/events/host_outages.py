@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from pyminuteman._util.strings import counted
-from pyminuteman.controller.events.messages import EventMessage
+from pyminuteman.controller.event_log import EventMessage
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Reason
@@ -32,11 +32,13 @@ class Summary(NamedTuple):
 
     Attributes:
         messages: One for each host whose outage has begun or ended.
+        is_failure: Whether any of those hosts is unreachable without having said so.
         covered: For each VIP, the backends whose own events need no log line.
     """
 
     messages: list[EventMessage]
     covered: Mapping[VIPKey, Container[BackendKey]]
+    is_failure: bool = False
 
 
 class HostOutages:
@@ -86,7 +88,7 @@ class HostOutages:
             ("backend_in", f"host {name} is reachable again: new connections can go to its {count}", {"host": name})
             for name, count in self._by_name(back)
         )
-        return Summary(messages, covered)
+        return Summary(messages, covered, is_failure=_CAUSES[Reason.DOWN] in lost)
 
     def _by_name(self, hosts: Mapping[str, set[BackendKey]]) -> Iterator[tuple[str, str]]:
         """Each host's name and its number of backends, in words. A host with several addresses is still one host."""

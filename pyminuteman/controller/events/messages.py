@@ -1,13 +1,15 @@
-"""Builds events about VIPs, backends, overrides and members by comparing old and new state. Pure."""
+"""Builds the events about members and about operators' overrides. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from pyminuteman._util.strings import counted
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.kept_addresses import Move
+from pyminuteman.controller.event_log import EventMessage as EventMessage
+from pyminuteman.controller.events.vip_messages import BackendChange as BackendChange
+from pyminuteman.controller.events.vip_messages import vip_events as vip_events
 from pyminuteman.controller.operators.overrides import Override, Overrides, OverrideTarget, is_weight
 from pyminuteman.membership import (
     Conflict,
@@ -22,13 +24,8 @@ from pyminuteman.membership import (
     PartitionSuspected,
     Record,
 )
-from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import BackendKey, VIPKey
-from pyminuteman.vips.resolution import Exclusion, Resolution
-from pyminuteman.vips.sorted_map import differing
-
-EventMessage = tuple[str, str, dict[str, Any]]
-"""Kind, text and data of an event."""
+from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.shown import with_title
 
 _MIN_REPORTED_STALL_SECONDS: Final = 1.0
 
@@ -38,31 +35,8 @@ _MEMBER_EVENTS: Final[dict[type[Any], tuple[str, str]]] = {
     MemberUnheard: ("member_unheard", "does not answer, nor does any other member: this node is probing its host"),
     MemberDown: ("member_down", "is marked down: its backends are removed if its host stays silent"),
     MemberLeft: ("member_left", "has left"),
-    MemberUpdated: ("member_updated", "was updated"),
+    MemberUpdated: ("member_updated", "has changed"),
 }
-
-
-_EMPTY: dict[BackendKey, Exclusion] = {}
-
-
-class BackendChange(NamedTuple):
-    """A backend that was taken out, or put back if ``exclusion`` is None."""
-
-    vip: VIPKey
-    backend: BackendKey
-    exclusion: Exclusion | None
-
-    @property
-    def kind(self) -> str:
-        return "backend_in" if self.exclusion is None else "backend_out"
-
-    def describe(self) -> tuple[str, dict[str, Any]]:
-        """The text and the data of its event."""
-        vip, backend, exclusion = self
-        data: dict[str, Any] = {"vip": str(vip), "backend": str(backend)}
-        if exclusion is None:
-            return f"{vip}: {backend} takes connections again", data
-        return str(exclusion), data | {"reason": exclusion.reason.label, "held": exclusion.held}
 
 
 def long_absence_event(record: Record, *, is_drained: bool) -> EventMessage:
@@ -85,42 +59,6 @@ def move_event(move: Move) -> EventMessage:
     return "conflict", text, move._asdict()
 
 
-def vip_events(
-    before: DesiredState, after: DesiredState, defer: Callable[[BackendChange], bool] = lambda _change: False
-) -> Iterator[EventMessage]:
-    """Events for the differences between two states, in VIP order. Shared parts cost nothing.
-
-    Each change of a backend is offered to ``defer`` first. If that takes it and returns true, no event is built here.
-    """
-    were, are = differing(before.resolutions, after.resolutions)
-    for key in were:
-        if key not in are:
-            yield "vip_removed", f"{key} was removed", {"vip": str(key)}
-    for key, resolution in are.items():
-        old = were.get(key)
-        if old is None:
-            count = len(resolution.vip.backends)
-            yield "vip_added", f"{key}, with {counted(count, 'backend')}", {"vip": str(key), "backends": count}
-        yield from ((change.kind, *change.describe()) for change in _backend_changes(old, resolution) if not defer(change))
-        known = set() if old is None else {(failed.service, failed.reason) for failed in old.failed_open}
-        for failed in resolution.failed_open:
-            if (failed.service, failed.reason) not in known:
-                data = {"vip": str(key), "service": str(failed.service), "reason": failed.reason.label}
-                yield "failed_open", str(failed), data
-
-
-def _backend_changes(old: Resolution | None, new: Resolution) -> Iterator[BackendChange]:
-    """The backends that were taken out or put back; not those that are no longer claimed."""
-    out = {exclusion.backend: exclusion for exclusion in new.exclusions}
-    was = _EMPTY if old is None else {exclusion.backend: exclusion for exclusion in old.exclusions}
-    for backend, exclusion in out.items():
-        if (known := was.get(backend)) is None or known.reason is not exclusion.reason:
-            yield BackendChange(new.vip.key, backend, exclusion)
-    back = was.keys() - out.keys()
-    for backend in sorted(back & {backend.key for backend in new.vip.backends}) if back else ():
-        yield BackendChange(new.vip.key, backend, None)
-
-
 class _Record(NamedTuple):
     """An override or its undo record; ``weight`` is None for drains and undo records."""
 
@@ -130,7 +68,12 @@ class _Record(NamedTuple):
 
 
 def override_events(
-    before: Overrides, after: Overrides, *, since: float, names: Callable[[NodeId], str] = str
+    before: Overrides,
+    after: Overrides,
+    *,
+    since: float,
+    names: Callable[[NodeId], str] = str,
+    titles: Callable[[VIPKey], str] = lambda _vip: "",
 ) -> Iterator[EventMessage]:
     """Events for overrides that were set or undone, with author and reason.
 
@@ -139,10 +82,10 @@ def override_events(
     was, now = dict(_records(before)), dict(_records(after))
     for key, record in now.items():
         if record.override.at >= since and was.get(key) != record:
-            yield _override_event(key, record, names)
+            yield _override_event(key, record, names, titles)
     for key, record in was.items():
         if key not in now and not record.undone:  # its undo record expired before it reached us
-            yield _override_event(key, _Record(Override("", 0.0), undone=True), names)
+            yield _override_event(key, _Record(Override("", 0.0), undone=True), names, titles)
 
 
 _OverrideKey = tuple[OverrideTarget, bool]
@@ -160,14 +103,20 @@ def _records(overrides: Overrides) -> Iterator[tuple[_OverrideKey, _Record]]:
         yield (undone, is_weight(name)), _Record(override, undone=True)
 
 
-def _override_event(key: _OverrideKey, record: _Record, names: Callable[[NodeId], str]) -> EventMessage:
+def _override_event(
+    key: _OverrideKey, record: _Record, names: Callable[[NodeId], str], titles: Callable[[VIPKey], str]
+) -> EventMessage:
     target, of_weight = key
     name = _target_name(target)
     data: dict[str, Any] = {"target": name, "by": record.override.by, "reason": record.override.reason}
     if isinstance(target, NodeId) and (known := names(target)) != str(target):
         name = known
         data |= {"node": str(target), "name": known}
-    by = f" by {record.override.by}" if record.override.by else ""
+    if not isinstance(target, NodeId) and target[0] is not None:
+        name = with_title(name, titles(target[0]))
+    if record.override.host:
+        data["host"] = record.override.host
+    by = f" by {record.override.author}" if record.override.author else ""
     because = f": {record.override.reason}" if record.override.reason else ""
     if not of_weight:
         kind, what = ("undrained", "is put back") if record.undone else ("drained", "is drained")
@@ -188,12 +137,23 @@ def is_about_member(notification: Notification) -> bool:
     return type(notification) in _MEMBER_EVENTS
 
 
+def _what_has_changed(before: Record, after: Record) -> str:
+    if before.endpoint != after.endpoint:
+        return f"has moved from {before.endpoint} to {after.endpoint}"
+    if before.epoch != after.epoch:
+        return "has restarted its daemon"
+    changed = [what for what in ("name", "addresses", "tags", "keys") if getattr(before, what) != getattr(after, what)]
+    return f"has changed its {' and '.join(changed)}" if changed else ""
+
+
 def member_event(notification: Notification) -> EventMessage | None:
     """The event for a membership notification; None if it is of no interest to operators."""
     match notification:
         case MemberUp() | MemberSuspect() | MemberUnheard() | MemberDown() | MemberLeft() | MemberUpdated():
             kind, verdict = _MEMBER_EVENTS[type(notification)]
             record = notification.record
+            if isinstance(notification, MemberUpdated):
+                verdict = _what_has_changed(notification.previous, record) or verdict
             return kind, f"{record.name} {verdict}", {"node": str(record.id), "name": record.name}
         case Conflict():
             data = {"node": str(notification.record.id), "other": str(notification.other.id)}

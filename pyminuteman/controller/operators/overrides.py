@@ -36,6 +36,7 @@ PREFIXES: Final = (DRAIN, WEIGHT, _NAMED)
 _NODE: Final = f"{DRAIN}node/"
 _BACKEND: Final = f"{DRAIN}backend/"
 _VERSION: Final = 1
+_ON: Final = " on "
 _TEXT_MAX: Final = 500
 _VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, and the name of a VIP
 _FORGET_BATCH: Final = 100
@@ -45,11 +46,22 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Override:
-    """The author, time and reason of an override. ``at`` is in seconds of the epoch."""
+    """The author, time and reason of an override. ``at`` is in seconds of the epoch, and ``host`` is where it was given."""
 
     by: str
     at: float
     reason: str = ""
+    host: str = ""
+
+    @property
+    def author(self) -> str:
+        """``alice on web1``."""
+        return given_on(self.by, self.host)
+
+
+def given_on(by: str, host: str) -> str:
+    """An author with the host. They are stored as this one text, because the first release rejects a further field."""
+    return f"{by}{_ON}{host}" if host else by
 
 
 OverrideTarget: TypeAlias = NodeId | BackendTarget
@@ -276,4 +288,6 @@ def _read(value: SharedValue) -> _Record:
     if plain_target is not None:
         vip, address, port = plain_target[:3]
         target = (None if vip is None else parse_key(*vip), _backend(address, port))
-    return _Record(Override(by, float(at), reason), weight, target, bool(undone))
+    user, separator, host = by.rpartition(_ON)
+    override = Override(user, float(at), reason, host) if separator else Override(by, float(at), reason)
+    return _Record(override, weight, target, bool(undone))

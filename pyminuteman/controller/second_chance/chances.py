@@ -9,8 +9,8 @@
 5. Hosts often fall silent together, and are noticed one by one. A nudge works only once, so after a host's silence it waits
    until the VIP's other backends have answered a probe, or are out too.
 6. A refusal by a backend that was withdrawn a moment ago is treated like any other.
-7. A service whose backends are all proved bad is left out of the rules, so that its refusals do not crowd out those of others.
-   They then cause no probes, so its backends are probed regularly instead.
+7. A service that uses backends which are all proved bad is left out of the rules, so that its refusals do not crowd out those
+   of others. They then cause no probes, so its backends are probed regularly instead.
 
 A report names the backend, but not the VIP. If several VIPs use that backend, an alternative behind any of them is enough. At
 worst, a client of another one is then refused a second later.
@@ -27,6 +27,7 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import address_family
 from pyminuteman.controller.backends.states import BackendStates, is_watched
 from pyminuteman.controller.second_chance.nudges import WAIT_SECONDS, Nudges
+from pyminuteman.controller.second_chance.refusals import NO_REFUSALS, Refusals
 from pyminuteman.controller.second_chance.withdrawals import Withdrawals, about_to_lose
 from pyminuteman.health.results import Result
 from pyminuteman.host.nfnetlink import RawEndpoint
@@ -81,6 +82,7 @@ class Chances:
         withdrawals: The backends that the kernel has just lost; likewise.
         dead_services: The services that are left out of the rules, each as its VIP and its address family.
         counts: See :data:`COUNTERS`.
+        refusals: The connections that IPVS has refused, by VIP.
         untold: The connections to each backend that were retried since the caller last emptied this.
         nudges: The retried connections whose clients have not been nudged yet.
     """
@@ -91,6 +93,7 @@ class Chances:
         self.withdrawals = Withdrawals()
         self.dead_services: frozenset[tuple[VIPKey, int]] = frozenset()
         self.counts = dict.fromkeys(COUNTERS, 0)
+        self.refusals: dict[VIPKey, Refusals] = {}
         self.untold: Counter[BackendKey] = Counter()
         self.nudges = Nudges()
         self._states = states
@@ -114,6 +117,11 @@ class Chances:
             vip_backends = [(vip, backend) for backend in vip.backends if backend.address in own or backend.agent in own]
         for vip, backend in vip_backends:
             self._states.suspect(vip, [backend], Result.SILENT, now)
+
+    def turned_away(self, attempt: Attempt, now: float) -> None:
+        """Note a connection that IPVS has refused."""
+        if (key := self.services.get(attempt.server)) is not None:
+            self.refusals[key] = Refusals(self.refusals.get(key, NO_REFUSALS).total + 1, now)
 
     def refused(self, attempt: Attempt, packet: bytes, now: float, *, is_icmp: bool = False) -> bool:
         """Record a refusal. Return True if :meth:`settle` will decide on it, and False if the caller must let it pass now."""
@@ -144,9 +152,16 @@ class Chances:
 
     def reported(self) -> set[RawEndpoint]:
         """The services whose failures the rules are to report."""
-        return {
-            service for service, key in self.services.items() if (key, address_family(service[0])) not in self.dead_services
-        }
+        left_out = self.left_out()
+        return {service for service, key in self.services.items() if (key, address_family(service[0])) not in left_out}
+
+    def left_out(self) -> set[tuple[VIPKey, int]]:
+        """The dead services that still send their clients to backends. The others have only the refusals of IPVS."""
+        return {(key, family) for key, family in self.dead_services if self._uses_backends(key)}
+
+    def _uses_backends(self, key: VIPKey) -> bool:
+        resolution = self.resolutions.get(key)
+        return resolution is None or len(resolution.exclusions) < len(resolution.vip.backends)
 
     def review_dead_services(self) -> None:
         """Let the rules report the services again that have a backend now. Call it after a decision."""

@@ -26,6 +26,7 @@ from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.kernel.problems import Problems
 from pyminuteman.controller.kernel.rules_keeper import RuleSet
 from pyminuteman.controller.second_chance.chances import Chances, has_second_chance
+from pyminuteman.controller.second_chance.refusals import Refusals
 from pyminuteman.controller.second_chance.stale_flows import FlowChanges, StaleFlows
 from pyminuteman.health.refusals import note_refusal
 from pyminuteman.host.conntrack import delete_flows, find_flows, keep_reset_handshakes, load_module
@@ -118,6 +119,9 @@ class SecondChance:
         rules = self._filter
         return rules is not None and rules.audit()
 
+    def refusals(self) -> dict[VIPKey, Refusals]:
+        return self._chances.refusals.copy()
+
     def metrics(self) -> dict[str, float]:
         counts = self._chances.counts | {"overflows": 0, "nudges": 0, "missed_nudges": self._chances.nudges.missed}
         if self._listener is not None:
@@ -134,15 +138,18 @@ class SecondChance:
         changes = differing(chances.resolutions, state.resolutions)
         has_changed = _follow(chances.services, *changes, has_second_chance) | _follow(self._udp, *changes, _is_watched_udp)
         chances.withdrawals.follow(*changes, trio.current_time())
-        dead_services = chances.dead_services
+        for key in changes[0].keys() - changes[1].keys():
+            chances.refusals.pop(key, None)
+        dead_before = chances.dead_services, chances.left_out()
         chances.review_dead_services()
-        has_changed |= chances.dead_services != dead_services
+        chances.resolutions = state.resolutions
+        has_changed |= (chances.dead_services, chances.left_out()) != dead_before
         if audit or has_changed or served is not self._served:
             self._must_audit |= audit
             self._rules_changed.set()
             if self._rules_written.is_set():
                 self._rules_written = trio.Event()
-        chances.resolutions, self._served = state.resolutions, served
+        self._served = served
         self._nudge()
 
     async def caught_up(self) -> None:
@@ -267,7 +274,8 @@ class SecondChance:
         if attempt is None:
             return False
         if packet is None:
-            self._chances.unanswered(attempt, trio.current_time())
+            note = self._chances.turned_away if is_icmp else self._chances.unanswered
+            note(attempt, trio.current_time())
             return False
         return self._chances.refused(attempt, packet, trio.current_time(), is_icmp=is_icmp)
 

@@ -50,7 +50,10 @@ _MODULES: Final = "modprobe -a nfnetlink_queue nfnetlink_log"
 
 
 class Failure(NamedTuple):
-    """A reported packet. ``packet`` is the id of a refusal that waits for its verdict; None for a repeated SYN."""
+    """A reported packet.
+
+    ``packet`` is the id of a refusal that waits for its verdict. It is None for a repeated SYN, and for an ICMP error of IPVS.
+    """
 
     attempt: Attempt | None
     packet: bytes | None = None
@@ -160,7 +163,8 @@ class Listener:
 def _failure(kind: int, payload: bytes) -> Failure:
     found = nfnetlink.attributes_of_message(payload)
     if kind == LOG:
-        return Failure(attempt_of(found.get(_LOGGED_PAYLOAD, b"")))
+        logged = found.get(_LOGGED_PAYLOAD, b"")
+        return Failure(attempt_of(logged), None, is_icmp(logged))
     content = found.get(_QUEUED_PAYLOAD, b"")
     return Failure(attempt_of(content), found[_PACKET_HEADER][:4], is_icmp(content))
 

@@ -16,6 +16,7 @@ import trio
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.backends.explanations import refusing
 from pyminuteman.controller.backends.watchers.prober import OWN_ROUTES, Prober
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.connection_watch import ConnectionWatch
@@ -228,7 +229,9 @@ def make_interfaces(request: Request, host: Host, loop: Loop) -> Interfaces:
     """Make the status and the commands. Each part beside the loop gives the status its figures and problems here."""
     config, runner, names = request.config, loop.runner, loop.names
     configurator = Configurator(config, runner, runner.parts.builder.set_policy, request.readers)
-    connections = ConnectionWatch(host.connection_reader, round_trips=runner.round_trips)
+    connections = ConnectionWatch(
+        host.connection_reader, round_trips=runner.round_trips, refusing=partial(refusing, runner.prober.states)
+    )
     notices = Notices(runner.membership, configurator, host.journal)
     common = CommonSettings(runner.membership, config)
     status = StatusReader(

@@ -17,6 +17,7 @@ from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status.snapshot import Observation, RunnerStatus
 from pyminuteman.server.metrics.exposition import COUNTER, GAUGE, HISTOGRAM, Metric, Values
 from pyminuteman.server.metrics.parts import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
+from pyminuteman.server.metrics.subjects import SUBJECTS
 from pyminuteman.server.metrics.traffic import traffic
 from pyminuteman.views.node import member_counts
 from pyminuteman.views.problems import KERNEL_STATES, kernel_state, node_state, problems
@@ -462,7 +463,7 @@ def exposition(observation: Observation, api: Mapping[str, float], labels: tuple
 
     ``api`` has the API's own counters. Backend rows have ``service`` and ``labels``; rows with equal labels are summed.
     """
-    for metric in METRICS:
+    for metric in (*SUBJECTS, *METRICS):
         yield from metric.exposition(metric.value(observation))
     yield from traffic(observation, labels)
     yield from MEMBERSHIP.exposition(observation.membership_metrics)

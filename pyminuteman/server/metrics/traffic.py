@@ -14,9 +14,9 @@ from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import Destination, DestinationStatistics, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.server.metrics.exposition import COUNTER, GAUGE, HISTOGRAM, Metric, histogram, labelled
+from pyminuteman.server.metrics.subjects import service_label
 from pyminuteman.views.traffic import service_text, vips_by_service
 from pyminuteman.vips.model import BackendKey, VIPKey
-from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.places import possible_places
 
 _ROWS_AT_ONCE: Final = 256
@@ -109,13 +109,14 @@ OUTCOMES: Final[Sequence[Metric[Callable[[Outcome], int]]]] = (
     Metric(
         "minuteman_connections_failed_total",
         COUNTER,
-        "Connections from this host that were never established, or cut when their backend was removed.",
+        "Connections from this host that were refused, got no answer, or were cut when their backend was removed. "
+        "The backend is empty for those of a VIP that had none in use.",
         lambda outcome: outcome.failed,
     ),
     Metric(
         "minuteman_connections_reset_total",
         COUNTER,
-        "Connections from this host that were refused, or ended by a RST between two readings.",
+        "Connections from this host that a RST ended between two readings, while their backend did not refuse.",
         lambda outcome: outcome.reset,
     ),
 )
@@ -142,12 +143,7 @@ def traffic(observation: Observation, labels: tuple[str, ...]) -> Iterator[bytes
 def _service_name(key: ServiceKey, vips: Mapping[ServiceKey, VIPKey]) -> str:
     """``foo.marathon:80`` for a named VIP, otherwise ``tcp://198.18.0.1:80``. A host port has its VIP's."""
     vip = vips.get(key)
-    if vip is None:
-        return service_text(key)
-    if isinstance(vip.host, str):
-        return str(vip)
-    name = vip_name(vip)
-    return f"{name}:{vip.port}" if name else service_text(key)
+    return service_text(key) if vip is None else service_label(vip)
 
 
 def _service_labels(key: ServiceKey) -> dict[str, str]:
@@ -201,6 +197,13 @@ def _outcomes(observation: Observation, vips: Mapping[ServiceKey, VIPKey]) -> It
         if latency is not None:
             before = latencies.get(names[service])
             latencies[names[service]] = latency if before is None else _joined(before, latency)
+    for vip, refusals in observation.refused.items():
+        refused = Outcome(failed=refusals.total)
+        _add(
+            rows,
+            labelled({"service": service_label(vip), "backend": ""}),
+            tuple([metric.value(refused) for metric in OUTCOMES]),
+        )
     yield from _families(OUTCOMES, rows)
     yield from histogram(LATENCY.name, LATENCY.text, [({"service": name}, buckets) for name, buckets in latencies.items()])
 

@@ -67,9 +67,15 @@ def _of_source(runner: RunnerStatus) -> Found:
     problems = tuple(problem for problem in problems if problem.kind != "unresolved")
     # An invalid file is also the reason why its source fails.
     if left_out := [problem for problem in problems if problem != runner.status.problem]:
-        yield "source_problem", f"source {runner.name}: {len(left_out)} left out, such as {left_out[0]}"
+        yield "source_problem", f"source {runner.name}: {_ignored(left_out)}"
     if runner.kept:
         yield "source_problem", f"source {runner.name}: {_kept(runner.kept)}"
+
+
+def _ignored(problems: Sequence[object]) -> str:
+    if len(problems) == 1:
+        return f"an entry is ignored: {problems[0]}"
+    return f"{len(problems)} entries are ignored. The first is {problems[0]}"
 
 
 def _kept(kept: Sequence[Kept]) -> str:

@@ -15,10 +15,12 @@ from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.problems.wording import LISTED_MAX, Found, forget_command, rest
 from pyminuteman.views.vip_state import is_failure, vip_state
 from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.failures import count_working
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal, RefusalReason
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
+from pyminuteman.vips.shown import with_title
 from pyminuteman.vips.slow_start import kernel_scheduler
 from pyminuteman.vips.state_times import VIPTimes
 
@@ -59,10 +61,49 @@ def _reason_and_remedy(refusal: Refusal) -> str:
 def troubled_vips(observation: Observation) -> list[tuple[str, VIPKey, Resolution]]:
     """The VIPs that lack backends, each with its state: first those that are ``out``, then the ``degraded`` ones."""
     by_state: dict[str, list[tuple[str, VIPKey, Resolution]]] = {"out": [], "degraded": []}
-    for key, resolution in observation.desired.resolutions.items():
-        if (resolution.exclusions or resolution.failed_open) and (state := vip_state(resolution)) in by_state:
+    for key, resolution in _incomplete(observation):
+        state = _state(observation, resolution)
+        if state in by_state:
             by_state[state].append((state, key, resolution))
     return by_state["out"] + by_state["degraded"]
+
+
+def idle_vips(observation: Observation) -> list[Resolution]:
+    """The VIPs whose source has no backend ready, and that no client asks for. A service may be scaled to zero on purpose."""
+    return [resolution for _, resolution in _incomplete(observation) if _state(observation, resolution) == "empty"]
+
+
+def _incomplete(observation: Observation) -> list[tuple[VIPKey, Resolution]]:
+    resolutions = observation.desired.resolutions.items()
+    return [(key, row) for key, row in resolutions if row.exclusions or row.failed_open or not row.vip.backends]
+
+
+def _state(observation: Observation, resolution: Resolution) -> str:
+    if resolution.failed_open:
+        return "out"
+    state = vip_state(resolution)
+    if state == "empty" and observation.has_refused_lately(resolution.vip.key):
+        return "out"
+    return state
+
+
+def shown_name(vip: VIP) -> str:
+    """A VIP's name or address, with its title."""
+    return with_title(vip_name(vip.key) or vip.key, vip.settings.title)
+
+
+def shortage(resolution: Resolution) -> str:
+    """What a VIP lacks, as the rest of a sentence that begins with its name."""
+    total, working = len(resolution.vip.backends), count_working(resolution)
+    if resolution.failed_open:
+        return f" is down: {resolution.failed_open[0].cause}"
+    if working:
+        return f": {working} of {counted(total, 'backend')} in use"
+    if not total:
+        return " refuses its clients: its source has no backend that is ready"
+    if total == 1:
+        return " refuses its clients: its only backend is out"
+    return f" refuses its clients: all {total} backends are out"
 
 
 def _last_change(observation: Observation, vip: VIPKey) -> float:
@@ -75,14 +116,15 @@ def failed_open(observation: Observation) -> Found:
     """Services whose backends all fail."""
     services = sorted(observation.desired.failed_open, key=lambda service: -_last_change(observation, service.vip))
     for service in services[:LISTED_MAX]:
-        backends = observation.desired.resolutions[service.vip].vip.backends if service.reason is Reason.UNHEALTHY else ()
+        vip = observation.desired.resolutions[service.vip].vip
+        backends = vip.backends if service.reason is Reason.UNHEALTHY else ()
         checks = (observation.health_of(service.vip, backend.key) for backend in backends)
-        why = next((f" ({health.reason})" for health in checks if health is not None and health.reason), "")
+        why = next((health.reason for health in checks if health is not None and health.reason), "")
         if service.reason is Reason.UNHEALTHY:  # connections may well work, and trace sends no request
             advice = "Repair the backends or correct the check; 'minuteman backends' shows each result"
         else:
             advice = "'minuteman trace' shows where its connections are lost"
-        yield "failed_open", f"{service}{why}. {advice}"
+        yield "failed_open", f"{service.explain(vip.settings.title, why)}. {advice}"
     yield from rest("failed_open", len(services), "services have no working backend; see 'minuteman backends'")
 
 
@@ -116,15 +158,14 @@ def of_backends(observation: Observation) -> Found:
     troubled = [row for row in troubled_vips(observation) if row[2].services and not row[2].failed_open]
     troubled.sort(key=lambda row: (row[0] != "out", -_last_change(observation, row[1])))
     for _, key, resolution in troubled[:LISTED_MAX]:
-        total = len(resolution.vip.backends)
+        text = f"{shown_name(resolution.vip)}{shortage(resolution)}"
         failing = [exclusion for exclusion in resolution.exclusions if is_failure(exclusion)] or resolution.exclusions
-        times = observation.state_times.get(key, _UNKNOWN_TIMES)
-        newest = max(failing, key=lambda exclusion: times.of(exclusion.backend))
-        text = (
-            f"{vip_name(key) or key}: {total - len(resolution.exclusions) or 'none'} of {counted(total, 'backend')} in use. "
-            f"{newest.backend}: {_why(observation, newest)}. See 'minuteman backends --out'"
-        )
-        yield "backends", text
+        if failing:
+            times = observation.state_times.get(key, _UNKNOWN_TIMES)
+            newest = max(failing, key=lambda exclusion: times.of(exclusion.backend))
+            yield "backends", f"{text}. {newest.backend}: {_why(observation, newest)}. See 'minuteman backends --out'"
+        else:
+            yield "backends", f"{text}. Start or repair an instance, or remove the VIP"
     yield from rest("backends", len(troubled), "VIPs lack backends; see 'minuteman backends --out'")
     checks = [*observation.health.items(), *((key, found.own) for (_, key), found in observation.verdicts.items() if found.own)]
     if unchecked := [(key, health.reason) for key, health in checks if health.obstacle is Obstacle.HOST_FAULT]:

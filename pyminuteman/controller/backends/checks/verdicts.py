@@ -297,6 +297,12 @@ def reasons(checks: CheckDecision, me: NodeId) -> dict[BackendKey, tuple[NodeId,
     return {key: (found.node or me, _NAMED.sub("", found.reason)) for (_, key), found in checks.failures.items()}
 
 
+def reason_of(checks: CheckDecision, pair: Pair) -> str:
+    """Why the check that counts for a backend of one VIP fails, on whichever node; empty if that is not known."""
+    found = checks.of_vips.get(pair) or checks.failures.get(pair)
+    return "" if found is None else _NAMED.sub("", found.reason)
+
+
 def fitting(results: dict[str, bytes], room: int) -> tuple[Mapping[str, bytes], int]:
     """As many results as there is room for, failures first, and the number of the others that nodes will miss.
 

@@ -1,0 +1,197 @@
+"""Builds the events about VIPs and their backends, by comparing two desired states. Pure.
+
+1. The beginning of a failure is a warning. Another reason for the same failure is not, and neither is a drain.
+2. A source that leaves a VIP without backends causes a warning too.
+3. Texts are built only when somebody reads them.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from pyminuteman._util.strings import counted, duration_text
+from pyminuteman.controller.event_log import Describe, EventMessage
+from pyminuteman.controller.events.edits import Edits
+from pyminuteman.controller.events.failure_history import FailureHistory
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.failures import count_working, failing
+from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.resolution import Exclusion, FailedOpen, Reason, Resolution
+from pyminuteman.vips.shown import with_title
+from pyminuteman.vips.sorted_map import differing
+
+Why = Callable[[VIPKey, BackendKey, Reason], str]
+"""Returns the words of the check or probe that has found a failure; empty if there are none."""
+
+_EMPTY: dict[BackendKey, Exclusion] = {}
+_NAMED_MAX: Final = 3
+_FROM_THE_SOURCE: Final = frozenset({Reason.HALTED, Reason.SOURCE})
+
+
+class BackendChange(NamedTuple):
+    """A backend that was taken out, or put back if ``exclusion`` is None.
+
+    Attributes:
+        working: How many backends of the VIP work now; None if that is not known.
+        how: What is said of one that is put back.
+    """
+
+    vip: VIPKey
+    backend: BackendKey
+    exclusion: Exclusion | None
+    title: str = ""
+    working: int | None = None
+    how: str = "takes connections again"
+
+    @property
+    def kind(self) -> str:
+        return "backend_in" if self.exclusion is None else "backend_out"
+
+    def describe(self) -> tuple[str, dict[str, Any]]:
+        """The text and the data of its event."""
+        data: dict[str, Any] = {"vip": str(self.vip), "backend": str(self.backend)}
+        if self.title:
+            data["title"] = self.title
+        what = f"{self.backend} {self.how}"
+        if self.exclusion is not None:
+            what = self.exclusion.explain()
+            data |= {"reason": self.exclusion.reason.label, "held": self.exclusion.held}
+        return f"{with_title(self.vip, self.title)}: {what}{self._result()}", data
+
+    def _result(self) -> str:
+        if self.working is None:
+            return ""
+        if not self.working:
+            return ". No working backend is left"
+        if self.exclusion is None:
+            return f". {counted(self.working, 'backend works', 'backends work')} now"
+        return f". {counted(self.working, 'backend is', 'backends are')} left"
+
+
+class _AllFail(NamedTuple):
+    """A service that has begun to fail open. ``causes`` has some backends, each with the words of its check."""
+
+    failure: FailedOpen
+    title: str
+    causes: Sequence[tuple[BackendKey, str]]
+
+    def describe(self) -> tuple[str, dict[str, Any]]:
+        failure = self.failure
+        data = {"vip": str(failure.vip), "service": str(failure.service), "reason": failure.reason.label}
+        if self.title:
+            data["title"] = self.title
+        causes = "; ".join(f"{backend}: {words}" if words else str(backend) for backend, words in self.causes)
+        return failure.explain(self.title, causes), data
+
+
+class Report(NamedTuple):
+    """An event.
+
+    Attributes:
+        level: That of its line in the log.
+        change: The change of a backend, if it is about one.
+    """
+
+    kind: str
+    vip: VIPKey
+    describe: Describe
+    level: int = logging.INFO
+    change: BackendChange | None = None
+
+
+class VIPReports:
+    """Follows the desired state. ``claims_on`` returns the present claims on a VIP."""
+
+    def __init__(
+        self, claims_on: Callable[[VIPKey], Sequence[Claim]] = lambda _vip: (), why: Why = lambda _vip, _backend, _reason: ""
+    ) -> None:
+        self.history = FailureHistory()
+        self._edits = Edits(claims_on)
+        self._why = why
+
+    def follow(self, before: DesiredState, after: DesiredState, at: float, name_of: Callable[[str], str]) -> Iterator[Report]:
+        """The differences between two states, in VIP order. Shared parts cost nothing. ``name_of`` names a node."""
+        were, are = differing(before.resolutions, after.resolutions)
+        for key, old in were.items():
+            if key not in are:
+                self.history.forget(key)
+                yield Report("vip_removed", key, self._edits.removal(old.vip, name_of).describe)
+        for key, new in are.items():
+            was = were.get(key) if were else None
+            if was is None or was.vip is not new.vip:
+                yield from self._of_edit(was, new, name_of)
+            if new.exclusions or new.failed_open or was is not None:
+                yield from self._of_backends(was, new, at)
+
+    def _of_edit(self, old: Resolution | None, new: Resolution, name_of: Callable[[str], str]) -> list[Report]:
+        edit = self._edits.follow(None if old is None else old.vip, new.vip, name_of)
+        if edit is None:
+            return []
+        is_emptied = bool(edit.removed) and not edit.total
+        return [Report(edit.kind, edit.vip, edit.describe, logging.WARNING if is_emptied else logging.INFO)]
+
+    def _of_backends(self, old: Resolution | None, new: Resolution, at: float) -> Iterator[Report]:
+        begun, ended = self.history.follow(new, at)
+        was = _EMPTY if old is None else {exclusion.backend: exclusion for exclusion in old.exclusions}
+        yield from self._taken_out(was, new, begun)
+        yield from self._put_back(was, new, ended)
+        known = set() if old is None else {(failed.service, failed.reason) for failed in old.failed_open}
+        for failed in new.failed_open:
+            if (failed.service, failed.reason) not in known:
+                causes = list((begun or failing(new)).items())[:_NAMED_MAX]
+                words = [(backend, self._why(failed.vip, backend, reason)) for backend, reason in causes]
+                level = logging.INFO if known else logging.WARNING
+                yield Report("failed_open", failed.vip, _AllFail(failed, new.vip.settings.title, words).describe, level)
+
+    def _taken_out(
+        self, was: Mapping[BackendKey, Exclusion], new: Resolution, begun: Mapping[BackendKey, Reason]
+    ) -> Iterator[Report]:
+        vip, working = new.vip, count_working(new)
+        for exclusion in new.exclusions:
+            backend, known = exclusion.backend, was.get(exclusion.backend)
+            if known is not None and known.reason is exclusion.reason and backend not in begun:
+                continue
+            is_warning = backend in begun
+            if not working and known is None:  # even a stop is news if it is that of the last backend
+                is_warning |= exclusion.has_other_role or exclusion.reason in _FROM_THE_SOURCE
+            words = self._why(vip.key, backend, exclusion.reason)
+            explained = replace(exclusion, detail="; ".join(filter(None, (words, exclusion.detail)))) if words else exclusion
+            change = BackendChange(vip.key, backend, explained, vip.settings.title, working)
+            yield Report("backend_out", vip.key, change.describe, logging.WARNING if is_warning else logging.INFO, change)
+
+    def _put_back(
+        self, was: Mapping[BackendKey, Exclusion], new: Resolution, ended: Mapping[BackendKey, float]
+    ) -> Iterator[Report]:
+        """The backends that are in use or work again; not those that are no longer listed."""
+        back = {*was, *ended}.difference([exclusion.backend for exclusion in new.exclusions])
+        if not back:
+            return
+        vip, working, still_failing = new.vip, count_working(new), failing(new)
+        for backend in sorted(back.intersection([backend.key for backend in vip.backends])):
+            change, level = BackendChange(vip.key, backend, None, vip.settings.title, working), logging.INFO
+            if backend in still_failing:  # the line about the whole VIP says that
+                change, level = change._replace(how="still fails, but is used again"), logging.DEBUG
+            elif backend in ended:
+                change = change._replace(
+                    how=f"has recovered after {duration_text(ended[backend])}, and takes connections again"
+                )
+            elif was[backend].reason is Reason.UNCHECKED:
+                change = change._replace(how="is new, and now takes connections")
+            yield Report("backend_in", vip.key, change.describe, level, change)
+
+
+def vip_events(
+    before: DesiredState, after: DesiredState, defer: Callable[[BackendChange], bool] = lambda _change: False
+) -> Iterator[EventMessage]:
+    """The events for the differences between two states, without what only a running node knows.
+
+    Each change of a backend is offered to ``defer`` first. If that takes it and returns true, no event is built here.
+    """
+    for report in VIPReports().follow(before, after, 0.0, str):
+        if report.change is None or not defer(report.change):
+            text, data = report.describe()
+            yield report.kind, text, dict(data)
