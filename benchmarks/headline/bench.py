@@ -59,6 +59,7 @@ class Bench:
         save_key_file(directory / "cluster.key", [Key.generate()])
         self._settings = {
             "node.realtime": str(experiment.realtime).lower(),
+            "log.level": "debug",  # for the time of each change of the kernel
             "cluster.insecure": "false",
             "cluster.key_file": str(directory / "cluster.key"),
         }

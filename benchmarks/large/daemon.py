@@ -96,6 +96,7 @@ node = {{ name = "n{REAL}", bind = "{self.address}", state_directory = "{self._d
 cluster.insecure = true
 api = {{ socket = "{self._directory}/api.sock", group = "" }}
 host.sysctls = false
+log.level = "debug"
 store.lease_seconds = {LEASE_SECONDS}
 source = [{{ name = "{SOURCE}", place = "file:{self._directory}/etc/vips/vips.toml" }}]
 """

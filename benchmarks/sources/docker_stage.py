@@ -92,7 +92,8 @@ def open_stage(size: int = 5, engines: int = 1, settings: Mapping[str, str] | No
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minuteman-", dir=MEMORY)))
         starter = (*RELAYED, "pyminuteman.testing.warm_starter")
-        cluster = stack.enter_context(DaemonCluster(size, directory, settings=settings, starter=starter))
+        logging_syncs = {"log.level": "debug", **(settings or {})}
+        cluster = stack.enter_context(DaemonCluster(size, directory, settings=logging_syncs, starter=starter))
         running = [stack.enter_context(open_dockerd(cluster.netns(node))) for node in range(engines)]
         for node in range(size):
             with Links(cluster.netns(node)) as links:  # where daemons would make a dummy, which not every machine has

@@ -47,7 +47,7 @@ def two_hosts(directory: Path, outsiders: int = 0) -> Iterator[tuple[DaemonClust
         stack.callback(subprocess.run, ["umount", "/sys/fs/cgroup"], check=True)
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         stack.enter_context(patch.dict(os.environ, PATH=path))
-        cluster = stack.enter_context(DaemonCluster(2 + outsiders, directory))
+        cluster = stack.enter_context(DaemonCluster(2 + outsiders, directory, settings={"log.level": "debug"}))
         engine = stack.enter_context(open_dockerd(cluster.netns(0)))
         have_read(cluster, [engine])
         yield cluster, engine

@@ -28,7 +28,7 @@ HOLDER: Final = 3
 TICK_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.02
 RECENT_SECONDS: Final = 2.0
-_UNTOLD: Final = frozenset({"sync", "source_good", "host", "vip_added", "vip_removed", "member_updated"})
+_UNTOLD: Final = frozenset({"sync", "source_good", "host", "vip_added", "vip_changed", "vip_removed", "member_updated"})
 """Kinds of events that say again what the demo says itself."""
 Emit = Callable[..., None]
 

@@ -177,7 +177,7 @@ def why_out(backend: Plain, now: datetime) -> str:
     """Explain a backend's exclusion or changed weight: reason, detail, slow start, overrides, health, second chances."""
     words = [": ".join(filter(None, (backend["reason"], backend["detail"])))]
     if backend.get("since") and state_word(backend) in {"failed", "idle"}:  # a drain has a time of its own
-        words.insert(0, f"since {clock_time(backend['since'], now)} ({age(backend['since'], now)} ago)")
+        words.append(f"since {clock_time(backend['since'], now)} ({age(backend['since'], now)} ago)")
     if percent := backend.get("slow_start_percent"):
         words.append(f"slow start, {percent} %")
     if drain := backend["drain"]:

@@ -68,12 +68,14 @@ def held(running: Running, *namespaces: str) -> None:
 def test_status_shows_problems_and_components(verb: Any) -> None:
     said = verb("status").stdout
     assert said.startswith("degraded: node one of cluster test, at 10.0.0.1:61420\n")
-    assert "  ! source_problem: source web: 1 left out, such as" in said
+    assert "  ! source_problem: source web: an entry is ignored:" in said
     assert "members: 2 alive, 0 suspect, 1 down, 0 left\n" in said
     assert "  web    good     1 VIP   1s ago  file:/etc/minuteman/vips.d\n" in said
     assert "  empty  waiting  0 VIPs  never   push:\n" in said
     assert "  web: left out: web.toml: line 3: no address\n" in said
-    assert re.search(r"(?m)^  this host  2 services  4 destinations  synced \d+d ago  0 draining  1 of others$", said)
+    assert re.search(
+        r"(?m)^  this host  2 services  4 destinations  synced \d+d ago  0 draining  1 service of other programs$", said
+    )
     assert "web page" not in said
     assert json.loads(verb("status", "-o", "json").stdout)["node"]["name"] == "one"
 
@@ -125,8 +127,8 @@ def test_why_a_backend_is_out(verb: Any, running: Running) -> None:
     assert one.endswith("(disk)")
     assert re.search(r"its check failed \d+d ago: refused", two)
     assert "weight 7 set by ann " in two
-    assert "  quiesced  " in two
-    assert "  out  " in three
+    assert "  drained  " in two
+    assert "  failed  " in three
     assert any(line.startswith("refused: tcp://169.254.169.254:80, from web at two: ") for line in said)
 
 
@@ -147,11 +149,13 @@ def test_backends_of_one_vip_and_only_those_that_are_out(verb: Any) -> None:
 
 def test_vips_and_members(verb: Any, cli: Console, running: Running) -> None:
     said = verb("vips", "list").stdout.splitlines()
-    assert said[0].split() == ["VIP", "IN", "QUIESCED", "OUT", "ADDRESSES", "SOURCES"]
+    assert said[0].split() == ["VIP", "STATE", "IN", "FAILED", "DRAINED", "IDLE", "ADDRESSES", "SOURCES"]
     assert next(line for line in said if line.startswith("tcp://11.0.0.1:80 ")).split()[1:] == [
+        "degraded",
         "1",
-        "1",
-        "1",
+        "2",
+        "0",
+        "0",
         "11.0.0.1",
         "web",
     ]
@@ -196,7 +200,7 @@ def test_control_characters_in_names_do_not_reach_the_terminal(verb: Any, runnin
 def test_draining_a_node_asks_and_shows_its_backends(verb: Any, cli: Console, running: Running) -> None:
     refused = verb("drain", "node", "two", "--reason", "disk", expect=2)
     assert "drain node two with 2 backends?" in refused.stderr
-    assert "tcp://11.0.0.1:80 -> 10.0.0.2:8080 (quiesced)" in refused.stderr
+    assert "tcp://11.0.0.1:80 -> 10.0.0.2:8080 (failed)" in refused.stderr
     assert running.double.done == []
     cli.interactive = True
     assert "not confirmed" in verb("drain", "node", "two", stdin="n\n", expect=2).stderr
@@ -480,7 +484,7 @@ def test_rare_states_are_formatted() -> None:
     vip = {"vip": "v", "name": "n", "addresses": [], "scheduler": "rr", "failed_open": ["all fail"], "backends": []}
     assert list(backend_lines({"vips": [vip], "refused": [], "conflicts": ["two say so"]}, now)) == [
         "v at no address  rr",
-        "  ! all backends are kept in use: all fail",
+        "  ! no backend works, so clients still go to those that have failed",
         "  (no backends)",
         "conflict: two say so",
     ]

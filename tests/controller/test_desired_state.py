@@ -87,7 +87,7 @@ def test_unchanged_vips_are_skipped_and_failing_open_is_not_reported_again() -> 
     after = view.refresh({"10.0.0.2": Reach.DOWN})
     assert after.resolutions[KEYS[1]] is before.resolutions[KEYS[1]]
     assert [key for key in after.resolutions if after.resolutions[key].failed_open] == [KEYS[0]]
-    assert kinds(before, after) == []
+    assert kinds(before, after) == ["vip_changed"]
 
 
 def test_a_backend_that_is_still_out_for_the_same_reason_is_not_reported_again() -> None:
@@ -95,7 +95,7 @@ def test_a_backend_that_is_still_out_for_the_same_reason_is_not_reported_again()
     say(view, ONE, Claim(VIP(KEYS[0], (HERE, THERE)), "file"))
     before = view.refresh({"10.0.0.2": Reach.DOWN})
     say(view, ONE, Claim(VIP(KEYS[0], (HERE, THERE, Backend("10.0.0.3", 80))), "file"))
-    assert kinds(before, view.refresh({"10.0.0.2": Reach.DOWN})) == []
+    assert kinds(before, view.refresh({"10.0.0.2": Reach.DOWN})) == ["vip_changed"]
 
 
 def test_refusals_are_reported_once_and_judged_again_when_policy_or_hosts_change() -> None:

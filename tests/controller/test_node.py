@@ -130,10 +130,13 @@ async def test_every_node_reports_once_who_set_and_undid_an_override(tmp_path: P
         backend = (None, BackendKey("10.0.0.7", 8080))
         expected = []
         for verb, text in (
-            (one.commands.drain(backend, by="ann", reason="disk"), "10.0.0.7:8080 is drained by ann: disk"),
-            (two.commands.undrain(backend, by="bob", reason="done"), "10.0.0.7:8080 is put back by bob: done"),
-            (two.commands.set_weight(backend, 9, by="ann", reason=""), "10.0.0.7:8080 is given weight 9 by ann"),
-            (one.commands.clear_weight(backend, by="bob", reason=""), "10.0.0.7:8080 has its source's weight again by bob"),
+            (one.commands.drain(backend, by="ann", reason="disk"), "10.0.0.7:8080 is drained by ann on n1: disk"),
+            (two.commands.undrain(backend, by="bob", reason="done"), "10.0.0.7:8080 is put back by bob on n2: done"),
+            (two.commands.set_weight(backend, 9, by="ann", reason=""), "10.0.0.7:8080 is given weight 9 by ann on n2"),
+            (
+                one.commands.clear_weight(backend, by="bob", reason=""),
+                "10.0.0.7:8080 has its source's weight again by bob on n1",
+            ),
         ):
             await verb
             expected.append(text)
@@ -141,7 +144,7 @@ async def test_every_node_reports_once_who_set_and_undid_an_override(tmp_path: P
         await one.commands.undrain(backend, by="ann", reason="")  # which it is already
         await two.commands.drain(one.node.membership.me.id, by="ann", reason="")
         await until_async(lambda: len(told(one.node)) == 5 == len(told(two.node)))
-        assert told(one.node)[-1] == f"{one.node.membership.me.name} is drained by ann"
+        assert told(one.node)[-1] == f"{one.node.membership.me.name} is drained by ann on n2"
 
 
 @pytest.mark.trio
@@ -154,7 +157,7 @@ async def test_a_restarted_node_applies_old_overrides_without_events(tmp_path: P
         await one.commands.set_weight(backend, 9, by="ann", reason="")
         await anew._update(Changes(everything=True))
         assert list(anew.controller.overrides.backend_drains) == [backend] == list(anew.controller.overrides.weights)
-        assert told(anew) == ["10.0.0.7:8080 is given weight 9 by ann"]
+        assert told(anew) == ["10.0.0.7:8080 is given weight 9 by ann on n1"]
         await anew._update(Changes(everything=True))
         assert len(told(anew)) == 1
 

@@ -412,3 +412,9 @@ def test_an_uncounted_connection_does_not_fail() -> None:
     tracker = Outcomes(backends_max=1)
     look(tracker, towards("10.0.0.5", 1, "ESTABLISHED", 900), towards("10.0.0.6", 1, "ESTABLISHED", 900))
     assert sums(look(tracker, now=1)) == (1, 1, 0, 0)
+
+
+def test_a_reset_has_failed_only_if_its_backend_is_known_to_refuse() -> None:
+    reset = replace(OPEN, state="CLOSE", expires_seconds=9)
+    assert sums(Outcomes().observe([reset], {}, 0.0, {ONE})) == (0, 1, 0, 0)
+    assert sums(Outcomes().observe([reset], {}, 0.0, {BackendKey("10.0.0.6", 8080)})) == (0, 0, 1, 0)

@@ -25,6 +25,7 @@ from tests.soak.world import LEASE_SECONDS
 AUDIT_SECONDS: Final = 12
 """An audit starts some programs, to see whether the host is still set up: of ten daemons on one processor that is felt."""
 SETTINGS: Final = {
+    "log.level": "debug",  # for each change of the kernel
     "store.lease_seconds": f"{LEASE_SECONDS:g}",
     "ipvs.audit_seconds": str(AUDIT_SECONDS),
     "ipvs.drain_seconds": "2",

@@ -44,7 +44,7 @@ def test_a_vip_without_any_backend_comes_before_one_that_lacks_some() -> None:
     found = summary(seen(desired=desired(unhealthy={(None, THREE)}, drained=everything_drained)))
     assert (found.verdict, found.text) == (
         "bad",
-        "tcp://11.0.0.2:80: none of 1 backend in use; web.marathon: 2 of 3 backends in use",
+        "tcp://11.0.0.2:80 refuses its clients: its only backend is out; web.marathon: 2 of 3 backends in use",
     )
 
 
@@ -124,8 +124,8 @@ def test_vip_states(state: DesiredState, expected: str) -> None:
 
 def test_all_backends_fail_and_are_kept() -> None:
     found = summary(seen(desired=desired(unhealthy={(None, node) for node in (ONE, TWO, THREE)})))
-    assert found.verdict == "degraded"
-    assert "web.marathon: all backends fail their health checks, and are kept in use" in found.text
+    assert found.verdict == "bad"
+    assert "web.marathon is down: all backends fail their health checks" in found.text
 
 
 def test_a_node_can_be_listed_as_both_drained_and_down() -> None:

@@ -44,7 +44,7 @@ from tests.api.double import CLOCK, DEAD, ME, NAMED, ONE, OTHER, THREE, TWO, WAL
 from tests.support.api.answers import backends, written
 
 MARK = Override("root", WALL - 1, "disk")
-MARKED = {"by": "root", "at": "2026-11-28T04:17:59.123Z", "reason": "disk"}
+MARKED = {"by": "root", "at": "2026-11-28T04:17:59.123Z", "reason": "disk", "host": ""}
 
 
 def members(seen: Observation) -> Any:
@@ -348,6 +348,8 @@ def test_backends_say_why_they_are_out() -> None:
         "slow_start_percent": None,
         "listed_only_by": [],
         "checked": True,
+        "failing": False,
+        "failures": 0,
     }
     assert (web["state"], named["state"]) == ("degraded", "in")
     assert (two["since"], named["backends"][0]["since"]) == ("2026-11-28T04:17:57.123Z", None)

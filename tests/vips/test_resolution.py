@@ -154,7 +154,7 @@ def test_a_vip_without_reachable_hosts_fails_open() -> None:
     assert weights(result) == {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1}
     assert result.exclusions == ()
     assert [str(failure) for failure in result.failed_open] == [
-        "tcp://11.0.0.1:80 fails open: all of its backends would be out, because its host is out of reach"
+        "tcp://11.0.0.1:80 is down: all backends are on unreachable hosts. It still sends its clients to them"
     ]
 
 

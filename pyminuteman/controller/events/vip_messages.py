@@ -153,7 +153,10 @@ class VIPReports:
         vip, working = new.vip, count_working(new)
         for exclusion in new.exclusions:
             backend, known = exclusion.backend, was.get(exclusion.backend)
-            if known is not None and known.reason is exclusion.reason and backend not in begun:
+            was_replica = (
+                known is not None and known.has_other_role and backend in begun
+            )  # its check failed before, as intended
+            if known is not None and known.reason is exclusion.reason and not was_replica:
                 continue
             is_warning = backend in begun
             if not working and known is None:  # even a stop is news if it is that of the last backend
@@ -176,9 +179,7 @@ class VIPReports:
             if backend in still_failing:  # the line about the whole VIP says that
                 change, level = change._replace(how="still fails, but is used again"), logging.DEBUG
             elif backend in ended:
-                change = change._replace(
-                    how=f"has recovered after {duration_text(ended[backend])}, and takes connections again"
-                )
+                change = change._replace(how=f"takes connections again, {duration_text(ended[backend])} after it failed")
             elif was[backend].reason is Reason.UNCHECKED:
                 change = change._replace(how="is new, and now takes connections")
             yield Report("backend_in", vip.key, change.describe, level, change)

@@ -35,6 +35,7 @@ OF_SETTINGS = {
     "cut_connections": True,
     "slow_start_seconds": 9.0,
     "prefer": "zone",
+    "title": "shop",
 }
 LOCAL = {"container_address", "published_ports", "check"}
 

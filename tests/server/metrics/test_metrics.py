@@ -38,6 +38,7 @@ from pyminuteman.server.metrics import table
 from pyminuteman.server.metrics.exposition import escaped, family, histogram, labelled
 from pyminuteman.server.metrics.parts import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.server.metrics.process import PROCESS, process_exposition
+from pyminuteman.server.metrics.subjects import SUBJECTS
 from pyminuteman.server.metrics.table import ANSWERS, METRICS, SOURCE_GAUGES
 from pyminuteman.server.metrics.traffic import BACKENDS, LATENCY, OUTCOMES, SERVICES
 from pyminuteman.sources.base import SourceState, SourceStatus
@@ -70,7 +71,7 @@ def told(labels: tuple[str, ...] = METRICS_LABELS, **changes: Any) -> dict[str, 
     return read(b"".join([*table.exposition(observation(**changes), {}, labels), *process_exposition()]))
 
 
-ROWS = {family.name: family for family in (*METRICS, ANSWERS, *SERVICES, *BACKENDS, *OUTCOMES, LATENCY, *PROCESS)}
+ROWS = {family.name: family for family in (*SUBJECTS, *METRICS, ANSWERS, *SERVICES, *BACKENDS, *OUTCOMES, LATENCY, *PROCESS)}
 
 
 def all_names() -> dict[str, str]:
@@ -441,7 +442,7 @@ def test_an_outage_and_a_node_that_hears_nobody_raise_their_alerts(tmp_path: Pat
         'minuteman_floating_holder{instance="web1",address="10.0.0.100"}': "1 1 1 0 0 0 0 0 1 1 1",
         'minuteman_floating_holder{instance="web2",address="10.0.0.100"}': "0 0 0 0 0 0 1 1 1 1 1",
     }
-    asked = {"MinutemanConnectionsFail": (("2m", 0), ("5m", 1)), "MinutemanIsolated": (("2m", 0), ("5m", 1))}
+    asked = {"MinutemanConnectionsFail": (("2m", 0), ("6m", 1)), "MinutemanIsolated": (("2m", 0), ("5m", 1))}
     asked["MinutemanFloatingHolders"] = (("2m", 0), ("5m", 1), ("7m", 0), ("10m", 1))
     checks = [
         {

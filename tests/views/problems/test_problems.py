@@ -52,7 +52,7 @@ def test_a_source_problem_is_sorted_by_its_fields_and_not_by_its_words() -> None
     runner = replace(observation().runners[0], state=SourceState((), problems), status=status)
     assert texts("source_problem", observation(runners=(runner,))) == [
         "source web: c.toml: no db",
-        "source web: 1 left out, such as b.toml: the host name is too long",
+        "source web: an entry is ignored: b.toml: the host name is too long",
     ]
 
 
