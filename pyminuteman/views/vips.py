@@ -13,7 +13,7 @@ from pyminuteman.api.structs import Struct
 from pyminuteman.controller.members.names import Names
 from pyminuteman.controller.operators.overrides import Override, by_address
 from pyminuteman.controller.outcomes import Outcome
-from pyminuteman.controller.second_chance.refusals import NO_REFUSALS
+from pyminuteman.controller.refusals import NO_REFUSALS
 from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import Destination, Protocol, ServiceKey

@@ -13,7 +13,7 @@ from pyminuteman.api.async_client import AsyncDaemonClient
 from pyminuteman.cli.backends import backend_lines, filter_backends
 from pyminuteman.cli.status import status_lines
 from pyminuteman.cli.vips.list import vip_lines
-from pyminuteman.controller.second_chance.refusals import RECENT_SECONDS, Refusals
+from pyminuteman.controller.refusals import RECENT_SECONDS, Refusals
 from pyminuteman.node.node import parts_of
 from pyminuteman.server.answers import dump_chunks
 from pyminuteman.server.metrics.table import exposition

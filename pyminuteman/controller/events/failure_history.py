@@ -46,7 +46,8 @@ class FailureHistory:
         now = failing(resolution)
         listed = {backend.key for backend in resolution.vip.backends} if before else set()
         after = {key: failures for key, failures in before.items() if key in listed}
-        begun, ended = {}, {}
+        begun: dict[BackendKey, Reason] = {}
+        ended = {}
         for key, (times, since) in after.items():
             if since is not None and key not in now:
                 ended[key] = at - since

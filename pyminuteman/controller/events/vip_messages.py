@@ -137,7 +137,7 @@ class VIPReports:
     def _of_backends(self, old: Resolution | None, new: Resolution, at: float) -> Iterator[Report]:
         begun, ended = self.history.follow(new, at)
         was = _EMPTY if old is None else {exclusion.backend: exclusion for exclusion in old.exclusions}
-        yield from self._taken_out(was, new, begun)
+        yield from self._taken_out(was, new, begun, has_worked=old is not None and count_working(old) > 0)
         yield from self._put_back(was, new, ended)
         known = set() if old is None else {(failed.service, failed.reason) for failed in old.failed_open}
         for failed in new.failed_open:
@@ -148,7 +148,7 @@ class VIPReports:
                 yield Report("failed_open", failed.vip, _AllFail(failed, new.vip.settings.title, words).describe, level)
 
     def _taken_out(
-        self, was: Mapping[BackendKey, Exclusion], new: Resolution, begun: Mapping[BackendKey, Reason]
+        self, was: Mapping[BackendKey, Exclusion], new: Resolution, begun: Mapping[BackendKey, Reason], *, has_worked: bool
     ) -> Iterator[Report]:
         vip, working = new.vip, count_working(new)
         for exclusion in new.exclusions:
@@ -159,7 +159,7 @@ class VIPReports:
             if known is not None and known.reason is exclusion.reason and not was_replica:
                 continue
             is_warning = backend in begun
-            if not working and known is None:  # even a stop is news if it is that of the last backend
+            if has_worked and not working:  # even a stop is news if it is that of the last backend
                 is_warning |= exclusion.has_other_role or exclusion.reason in _FROM_THE_SOURCE
             words = self._why(vip.key, backend, exclusion.reason)
             explained = replace(exclusion, detail="; ".join(filter(None, (words, exclusion.detail)))) if words else exclusion

@@ -2,5 +2,4 @@
 
 - ``runner`` has the tasks. ``chances`` decides on each refusal, and ``withdrawals`` remembers the backends that have just gone.
 - ``stale_flows`` finds the conntrack entries that are in the way, and ``nudges`` decides when a client repeats its SYN.
-- ``refusals`` counts the connections for which there is no backend at all.
 """

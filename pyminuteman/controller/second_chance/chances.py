@@ -26,8 +26,8 @@ from typing import Final, NamedTuple
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import address_family
 from pyminuteman.controller.backends.states import BackendStates, is_watched
+from pyminuteman.controller.refusals import NO_REFUSALS, Refusals
 from pyminuteman.controller.second_chance.nudges import WAIT_SECONDS, Nudges
-from pyminuteman.controller.second_chance.refusals import NO_REFUSALS, Refusals
 from pyminuteman.controller.second_chance.withdrawals import Withdrawals, about_to_lose
 from pyminuteman.health.results import Result
 from pyminuteman.host.nfnetlink import RawEndpoint

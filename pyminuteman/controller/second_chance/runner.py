@@ -25,8 +25,8 @@ from pyminuteman.controller.backends.watchers.prober import Prober
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.kernel.problems import Problems
 from pyminuteman.controller.kernel.rules_keeper import RuleSet
+from pyminuteman.controller.refusals import Refusals
 from pyminuteman.controller.second_chance.chances import Chances, has_second_chance
-from pyminuteman.controller.second_chance.refusals import Refusals
 from pyminuteman.controller.second_chance.stale_flows import FlowChanges, StaleFlows
 from pyminuteman.health.refusals import note_refusal
 from pyminuteman.host.conntrack import delete_flows, find_flows, keep_reset_handshakes, load_module
