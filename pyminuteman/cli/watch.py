@@ -20,6 +20,7 @@ from pyminuteman.cli.columns import Plain
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import Number, Seconds, examples, output
 from pyminuteman.cli.terminal import clean, err, out
+from pyminuteman.controller.event_kinds import KINDS
 
 _PAUSE_SECONDS: Final = 0.5
 
@@ -31,7 +32,14 @@ _PAUSE_SECONDS: Final = 0.5
     metavar="ID",
     help="Start after the event with this id. Use 0 for all events that the daemon still has.",
 )
-@click.option("--kind", "kinds", multiple=True, metavar="KIND", help="Show only events of this kind; repeatable.")
+@click.option(
+    "--kind",
+    "kinds",
+    multiple=True,
+    metavar="KIND",
+    help=f"Show only events of this kind; repeatable. The kinds are {', '.join(sorted(KINDS))}. "
+    "An event of the kind missed, which stands for events that were lost, is always shown.",
+)
 @click.option("--count", type=Number(1), metavar="N", help="Stop after N events.")
 @click.option(
     "--wait",
@@ -59,6 +67,9 @@ def watch_command(
     The command runs until it has printed --count events or you press Ctrl-C, and then exits with 0. If the daemon restarts, the
     command waits for it. The exit code is 69 if the daemon does not come back.
     """
+    for kind in kinds:
+        if kind not in {*KINDS, "missed"}:  # not an error, because a newer daemon may have it
+            err(f"warning: this release has no events of the kind {kind!r:.40}; 'minuteman watch --help' lists the kinds")
     events = (event for event in _events(application, path, since, wait) if not kinds or event["kind"] in {*kinds, "missed"})
     with suppress(KeyboardInterrupt):
         for event in islice(events, count):

@@ -16,44 +16,11 @@ from typing import Any, Final
 
 import trio
 
+from pyminuteman.controller.event_kinds import KINDS
+
 EVENTS_KEPT: Final = 2000
 """Enough for a day of a quiet cluster, or some minutes of mass failures."""
 
-KINDS: Final = (
-    "member_up",
-    "member_suspect",
-    "member_unheard",
-    "member_down",
-    "member_left",
-    "member_updated",
-    "isolated",
-    "conflict",
-    "partition",
-    "stall",
-    "vip_added",
-    "vip_changed",
-    "vip_removed",
-    "backend_out",
-    "backend_in",
-    "failed_open",
-    "second_chance",
-    "refused",
-    "source_failing",
-    "source_stale",
-    "source_good",
-    "sync",
-    "sync_failed",
-    "held_back",
-    "foreign",
-    "drained",
-    "undrained",
-    "weight",
-    "reload",
-    "host",
-    "namespace",
-    "floating",
-)
-"""All event kinds, for clients that subscribe by kind."""
 _LEVELS: Final = {
     "member_down": logging.WARNING,
     "isolated": logging.WARNING,

@@ -386,6 +386,15 @@ def test_watch_replays_and_filters_events(verb: Any, running: Running) -> None:
     assert missed.split(maxsplit=2)[1:] == ["missed", "events 2 to 3 are no longer kept\n"]
 
 
+def test_watch_warns_of_an_unknown_kind_and_still_shows_it(verb: Any, running: Running) -> None:
+    for kind in ("member_up", "of_a_later_release"):
+        running.double.events.add(kind, "text")
+    done = verb("watch", "--since", "0", "--count", "1", "--kind", "of_a_later_release", "--kind", "floating")
+    assert done.stdout.split()[1:] == ["of_a_later_release", "text"]
+    (warning,) = done.stderr.splitlines()
+    assert "no events of the kind 'of_a_later_release'" in warning
+
+
 class Watching:
     """``minuteman watch`` as a process."""
 

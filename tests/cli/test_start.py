@@ -40,6 +40,7 @@ BEING = {
         ("status --socket /nonexistent", 69, "http.client", ASKING),
         ("members list --socket /nonexistent", 69, "http.client", ASKING | {"pyminuteman.cli.members.run"}),
         ("vips list --socket /nonexistent", 69, "http.client", ASKING),
+        ("watch --socket /nonexistent", 69, "http.client", ASKING),
         (
             "ipvs plan /nonexistent",
             78,

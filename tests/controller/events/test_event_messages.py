@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.event_log import KINDS
+from pyminuteman.controller.event_kinds import KINDS
 from pyminuteman.controller.events.messages import EventMessage, is_about_member, member_event
 from pyminuteman.membership import (
     Conflict,

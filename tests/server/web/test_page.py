@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from msgspec import convert
 
 from pyminuteman.api import schema
-from pyminuteman.controller.event_log import KINDS
+from pyminuteman.controller.event_kinds import KINDS
 from pyminuteman.server.assets import load_assets
 from pyminuteman.server.auth import CONTENT_SECURITY_POLICY
 from pyminuteman.server.page import ROWS_MAX, TEXT_MAX, WebPage, counted, natural, sanitize
