@@ -13,18 +13,8 @@ from pyminuteman.server.metrics.traffic import BACKENDS, LATENCY, OUTCOMES, SERV
 
 HEAD = """# Metrics
 
-To collect a node's metrics, [serve its API on TCP](api.md#access) with a token that may only read.
-Then add this job to Prometheus:
-
-  ```yaml
-  scrape_configs:
-    - job_name: minuteman
-      authorization: {credentials_file: /etc/prometheus/minuteman.token}   # a line "read TOKEN" of api.token_file
-      static_configs: [{targets: ["127.0.0.1:61421"]}]
-  ```
-
-Import the dashboard `contrib/grafana/minuteman.json`, and load the [alert rules](../operations.md) from
-`contrib/prometheus/minuteman.rules.yml`. To track how fast changes reach the kernel, set an objective for
+[Monitor a cluster with Prometheus](../how-to/prometheus.md) shows how to collect these metrics, and how to load the
+alert rules and the dashboard. To track how fast changes reach the kernel, set an objective for
 `minuteman_programming_duration_seconds`.
 
 - `GET /metrics` answers in Prometheus's text format, or in OpenMetrics if the client asks for it.

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -58,6 +59,11 @@ def test_the_deb_contains_its_imports_and_no_tests(package: Path) -> None:
         assert [name for name in names if f"/_cffi_backend.cpython-3{version}-" in name]
     unwanted = ("/pytest/", "/hypothesis/", "/mypy/", "/pyminuteman/testing/", "/_tests/", "/tests/")
     assert not [name for name in names if any(part in name for part in unwanted)]
+
+
+def test_the_deb_has_the_files_that_the_page_on_prometheus_names(package: Path) -> None:
+    rules, dashboard = re.findall(r"/usr/share/doc/[\w/.]+", (ROOT / "docs/how-to/prometheus.md").read_text())
+    assert {f".{rules}", f".{dashboard}"} <= set(run(tool("dpkg-deb", "dpkg"), "-c", package).split())
 
 
 def test_installed_used_and_purged(package: Path, request: pytest.FixtureRequest) -> None:

@@ -37,7 +37,7 @@ _LOOKS: Final = (
     *("minuteman status", "minuteman backends", "minuteman vips list", "minuteman members list", "minuteman ipvs list"),
     *("minuteman keys status", "minuteman drain list", "minuteman vips show", "minuteman vips check"),
     *("docker compose logs", "docker-compose logs", "docker run --rm"),
-    *("curl", "for ", "ipvsadm -Sn", "journalctl", "psql"),
+    *("curl", "for ", "ipvsadm -Sn", "journalctl", "psql", "promtool query"),
 )
 _REPEATABLE: Final = re.compile(r" --dry-run\b| --wait 1s\b")
 """So may one that changes nothing, or nothing more, and that shows what other nodes have said by then."""
