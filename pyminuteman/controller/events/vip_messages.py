@@ -56,6 +56,8 @@ class BackendChange(NamedTuple):
         data: dict[str, Any] = {"vip": str(self.vip), "backend": str(self.backend)}
         if self.title:
             data["title"] = self.title
+        if self.working is not None:
+            data["working"] = self.working
         what = f"{self.backend} {self.how}"
         if self.exclusion is not None:
             what = self.exclusion.explain()

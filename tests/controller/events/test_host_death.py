@@ -89,9 +89,9 @@ async def test_programs_get_each_backends_events_which_are_built_when_read(
     assert [(event.id, event.time) for event in events] == [(number, 7.0) for number in range(1, 76)]
     first = {"vip": str(WEB), "backend": f"{A}:8000"}
     assert [(event.kind, event.data) for event in events[::25]] == [
-        ("backend_out", first | {"reason": "suspect", "held": True}),
-        ("backend_out", first | {"reason": "down", "held": False}),
-        ("backend_in", first),
+        ("backend_out", first | {"reason": "suspect", "held": True, "working": 50}),
+        ("backend_out", first | {"reason": "down", "held": False, "working": 50}),
+        ("backend_in", first | {"working": 75}),
     ]
     assert events[-1].text == f"{WEB}: {A}:8024 takes connections again, 0.0 s after it failed. 75 backends work now"
 
