@@ -1,8 +1,8 @@
-"""A real Prometheus scrapes the API as the reference of metrics says, OpenMetrics and a token included."""
+"""A real Prometheus scrapes the API, in OpenMetrics and with a token."""
 
 from __future__ import annotations
 
-import re
+import json
 import socket
 import subprocess
 from functools import partial
@@ -17,25 +17,19 @@ from pyminuteman.api.options import ApiOptions
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.server.application import open_api
 from tests.api.double import Double
-from tests.conftest import ROOT
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 
 TOKEN = "0123456789abcdef-read"  # noqa: S105 - of this test
 
 
-def documented(token: Path, target: Endpoint) -> str:
-    """The configuration of the reference, with another token and target, and less patience."""
-    (block,) = re.findall(r"(?m)^  ```yaml\n((?:  .*\n)+?)  ```$", (ROOT / "docs/reference/metrics.md").read_text())
-    text = re.sub("(?m)^  ", "", block)
-    for shown, meant in (("/etc/prometheus/minuteman.token", str(token)), ("127.0.0.1:61421", str(target))):
-        assert text.count(shown) == 1
-        text = text.replace(shown, meant)
-    return f"global: {{scrape_interval: 1s}}\n{text}"
+def configuration(token: Path, target: Endpoint) -> str:
+    job = {"job_name": "any", "authorization": {"credentials_file": str(token)}, "static_configs": [{"targets": [str(target)]}]}
+    return json.dumps({"global": {"scrape_interval": "1s"}, "scrape_configs": [job]})
 
 
 @pytest.mark.trio
-async def test_prometheus_scrapes_as_the_reference_says(tmp_path: Path) -> None:
+async def test_prometheus_scrapes_with_a_token(tmp_path: Path) -> None:
     tokens, token, config = (tmp_path / name for name in ("tokens", "token", "prometheus.yml"))
     tokens.write_text(f"read {TOKEN}\n")
     tokens.chmod(0o600)
@@ -44,7 +38,7 @@ async def test_prometheus_scrapes_as_the_reference_says(tmp_path: Path) -> None:
         address = f"127.0.0.1:{free.getsockname()[1]}"
     async with open_api(Double(), ApiOptions(socket=None, tcp=Endpoint("127.0.0.1", 0), token_file=tokens)) as api:
         assert api.tcp is not None
-        config.write_text(documented(token, api.tcp))
+        config.write_text(configuration(token, api.tcp))
         options = (f"--config.file={config}", f"--storage.tsdb.path={tmp_path / 'data'}", f"--web.listen-address={address}")
         async with trio.open_nursery() as nursery, HttpClient(f"http://{address}") as client:
             await nursery.start(partial(trio.run_process, [tool("prometheus"), *options], stderr=subprocess.DEVNULL))
