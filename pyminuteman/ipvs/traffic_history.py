@@ -1,5 +1,7 @@
 """A bounded history of the services' traffic rates. Pure.
 
+The rates are computed from counters, because the kernel's own are whole numbers: they show 0 for a quiet service.
+
 A sample takes 8 bytes per service, in two arrays. Consecutive samples share their list of services while it is unchanged.
 """
 
@@ -9,10 +11,11 @@ from array import array
 from collections import deque
 from collections.abc import Mapping
 from itertools import islice
+from math import inf
 from typing import Final, NamedTuple
 
 from pyminuteman.ipvs.service import ServiceKey
-from pyminuteman.ipvs.statistics import Rates
+from pyminuteman.ipvs.statistics import Counters
 
 SAMPLES: Final = 90
 INTERVAL_SECONDS: Final = 10.0
@@ -21,7 +24,7 @@ SERVICES_MAX: Final = 10_000
 
 
 class TrafficSample(NamedTuple):
-    """The rates of one moment; not to be changed."""
+    """The rates since the reading before; not to be changed."""
 
     at: float
     """Unix time."""
@@ -40,18 +43,29 @@ class TrafficHistory:
     def __init__(self, samples: int = SAMPLES, services_max: int = SERVICES_MAX) -> None:
         self._samples: deque[TrafficSample] = deque(maxlen=samples)
         self._services_max = services_max
+        self._read_at = inf
+        self._totals: dict[ServiceKey, tuple[int, int]] = {}
 
-    def add(self, rates: Mapping[ServiceKey, Rates], at: float) -> None:
-        """Record the rates at Unix time ``at``."""
-        services = tuple(islice(rates, self._services_max))
+    def add(self, counters: Mapping[ServiceKey, Counters], at: float) -> None:
+        """Record a reading at Unix time ``at``. A service has rates from its second reading on."""
+        before, seconds = self._totals, at - self._read_at
+        kept = islice(counters.items(), self._services_max)
+        self._totals = {key: (row.connections, row.in_bytes + row.out_bytes) for key, row in kept}
+        self._read_at = at
+        if seconds <= 0:  # this is the first reading, or the clock was set back
+            return
+        services = tuple(key for key in self._totals if key in before)
         if self._samples and self._samples[-1].services == services:
             services = self._samples[-1].services
-        shown = [rates[key] for key in services]
-        connections = array("f", (rate.connections for rate in shown))
-        volume = array("f", (rate.in_bytes + rate.out_bytes for rate in shown))
-        self._samples.append(TrafficSample(at, services, connections, volume, len(rates) - len(services)))
+        connections = array("f", (_increase(before[key][0], self._totals[key][0]) / seconds for key in services))
+        volume = array("f", (_increase(before[key][1], self._totals[key][1]) / seconds for key in services))
+        self._samples.append(TrafficSample(at, services, connections, volume, len(counters) - len(self._totals)))
 
     @property
     def samples(self) -> tuple[TrafficSample, ...]:
         """The oldest first."""
         return tuple(self._samples)
+
+
+def _increase(before: int, after: int) -> int:
+    return after - before if after >= before else after  # a counter that has fallen was zeroed

@@ -57,13 +57,18 @@ def _curves(observation: Observation) -> Iterator[schema.Curve]:
             continue
         rows = [(sample, indexes[id(sample.services)]) for sample in observation.traffic]
         connections = [_sum(sample.connections, at) for sample, at in rows]
-        yield schema.Curve(str(vip), connections, [_sum(sample.bytes, at) for sample, at in rows])
+        volumes = [_sum(sample.bytes, at) for sample, at in rows]
+        yield schema.Curve(str(vip), _whole(connections), _whole(volumes), exact_connections=connections)
 
 
-def _sum(rates: Sequence[float], places: Sequence[int]) -> int | None:
+def _sum(rates: Sequence[float], places: Sequence[int]) -> float | None:
     if len(places) == 1:  # the common case
-        return int(rates[places[0]])
-    return int(sum(rates[at] for at in places)) if places else None
+        return round(rates[places[0]], 2)
+    return round(sum(rates[at] for at in places), 2) if places else None
+
+
+def _whole(rates: Sequence[float | None]) -> list[int | None]:
+    return [None if rate is None else round(rate) for rate in rates]
 
 
 def _services(observation: Observation, of: Container[str] | None) -> Iterator[schema.Service]:

@@ -68,12 +68,13 @@ def test_new_rows_have_counted_nothing(subject: Subject) -> None:
     }
 
 
-def test_rates_are_those_of_the_statistics(subject: Subject) -> None:
-    assert subject.backend.rates() == {}
+def test_rates_and_counters_are_those_of_the_statistics(subject: Subject) -> None:
+    assert subject.backend.rates() == subject.backend.counters() == {}
     subject.do(*map(AddService, [MARK, SIX, DNS, WEB]), AddDestination(WEB, A))
     if subject.fake is not None:
         subject.fake.count(SIX.key, numbers(2**33))
     assert subject.backend.rates() == {key: counters.rates for key, counters in subject.backend.statistics().items()}
+    assert subject.backend.counters() == {key: row.counters for key, row in subject.backend.statistics().items()}
 
 
 def test_statistics_come_in_the_order_of_listing(subject: Subject) -> None:

@@ -17,7 +17,7 @@ from pyminuteman.controller.status.snapshot import EntryFault, Faults, Moment, O
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Obstacle
 from pyminuteman.host.findings import StepStatus
-from pyminuteman.ipvs import Rates, ServiceFlags, ServiceKey
+from pyminuteman.ipvs import Counters, ServiceFlags, ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.ipvs.traffic_history import TrafficHistory
 from pyminuteman.membership import Member, MemberStatus
@@ -503,14 +503,16 @@ def test_events_view() -> None:
 def test_the_history_of_a_vip_is_that_of_its_services() -> None:
     web, named = ServiceKey.tcp("11.0.0.1", 80), next(iter(observation().desired.resolutions[NAMED].services))[0].key
     history = TrafficHistory(services_max=2)
-    history.add({web: Rates(connections=1, in_bytes=2, out_bytes=3)}, WALL - 20)
-    history.add({web: Rates(connections=4), named: Rates(connections=5), ServiceKey.tcp("192.0.2.1", 1): Rates()}, WALL - 10)
+    history.add({web: Counters()}, WALL - 30)
+    history.add({web: Counters(connections=4, in_bytes=20, out_bytes=30), named: Counters()}, WALL - 20)
+    beyond = ServiceKey.tcp("192.0.2.1", 1)
+    history.add({web: Counters(connections=44, in_bytes=50), named: Counters(connections=50), beyond: Counters()}, WALL - 10)
     assert written(history_view(observation(traffic=history.samples))) == {
         "version": 1,
         "times": ["2026-11-28T04:17:40.123Z", "2026-11-28T04:17:50.123Z"],
         "vips": [
-            {"vip": str(WEB), "connections": [1, 4], "bytes": [5, 0]},
-            {"vip": str(NAMED), "connections": [None, 5], "bytes": [None, 0]},
+            {"vip": str(WEB), "connections": [0, 4], "bytes": [5, 0], "exact_connections": [0.4, 4]},
+            {"vip": str(NAMED), "connections": [None, 5], "bytes": [None, 0], "exact_connections": [None, 5]},
         ],
         "left_out": 1,
     }

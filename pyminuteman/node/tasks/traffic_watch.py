@@ -1,4 +1,4 @@
-"""Samples the rates of the kernel's services, for the web page's history and to notice services removed by others."""
+"""Samples the counters of the kernel's services, for the web page's history and to notice services removed by others."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final, NoReturn, Protocol
 
 import trio
 
-from pyminuteman.ipvs import IPVSError, Rates, ServiceKey
+from pyminuteman.ipvs import Counters, IPVSError, ServiceKey
 from pyminuteman.ipvs.traffic_history import INTERVAL_SECONDS, TrafficHistory
 
 _READINGS_PER_SAMPLE: Final = 2
@@ -20,10 +20,10 @@ _READINGS_PER_SAMPLE: Final = 2
 _log = logging.getLogger("pyminuteman.daemon")
 
 
-class RatesReader(Protocol):
-    """A reader of rates, such as :class:`pyminuteman.ipvs.netlink.NetlinkBackend`. Used by one thread at a time."""
+class CountersReader(Protocol):
+    """A reader of counters, such as :class:`pyminuteman.ipvs.netlink.NetlinkBackend`. Used by one thread at a time."""
 
-    def rates(self) -> Mapping[ServiceKey, Rates]: ...
+    def counters(self) -> Mapping[ServiceKey, Counters]: ...
 
 
 class Table(Protocol):
@@ -35,22 +35,22 @@ class Table(Protocol):
 
 
 async def watch_traffic(
-    reader: RatesReader,
+    reader: CountersReader,
     history: TrafficHistory,
     table: Table,
     *,
     clock: Callable[[], float] = time.time,  # noqa: TID251 - shown to people
 ) -> NoReturn:
-    """Sample rates until cancelled. A failed reading leaves a gap."""
+    """Sample counters until cancelled. A failed reading leaves a gap."""
     is_sample_due = cycle(number == 0 for number in range(_READINGS_PER_SAMPLE))
     while True:
         began, served, is_sample = trio.current_time(), table.served, next(is_sample_due)
         try:
-            rates = await trio.to_thread.run_sync(reader.rates)
+            counters = await trio.to_thread.run_sync(reader.counters)
         except IPVSError as error:
-            _log.debug("traffic rates cannot be read: %s", error)
+            _log.debug("traffic counters cannot be read: %s", error)
         else:
             if is_sample:
-                history.add(rates, clock())
-            table.compare(rates.keys(), served)
+                history.add(counters, clock())
+            table.compare(counters.keys(), served)
         await trio.sleep_until(began + INTERVAL_SECONDS / _READINGS_PER_SAMPLE)
