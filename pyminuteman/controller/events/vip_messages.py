@@ -60,6 +60,8 @@ class BackendChange(NamedTuple):
         if self.exclusion is not None:
             what = self.exclusion.explain()
             data |= {"reason": self.exclusion.reason.label, "held": self.exclusion.held}
+            if self.exclusion.has_other_role:  # its reason alone would read as a failure
+                data["has_other_role"] = True
         return f"{with_title(self.vip, self.title)}: {what}{self._result()}", data
 
     def _result(self) -> str:
