@@ -12,12 +12,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
+from pyminuteman._util import strings
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.api import schema
 from pyminuteman.server.assets import PACKAGE, Asset, load_assets
@@ -37,6 +39,7 @@ ROWS_MAX: Final = 2_000
 TEXT_MAX: Final = 500
 """Longer texts are cut to this many characters, ending in an ellipsis."""
 _STANDBYS_MAX: Final = 5
+_STATES_OF_NODES: Final = frozenset({"down", "suspect", "unheard"})
 _TWO_DIGITS: Final = 10
 _CONTROL_CHARACTERS: Final = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
@@ -71,17 +74,42 @@ class WebPage:
             for table, columns in self._look["columns"].items()
         }
         environment.filters |= {"value": _value, "counted": counted, "fragment": fragment, "event_mark": self._event_mark}
-        environment.filters["places"] = _places
+        environment.filters |= {"places": _places, "word": self._vip_word, "outage_note": _outage_note, "author": _author}
         return environment.from_string(self._source)
 
     def _event_mark(self, event: schema.Event) -> str:
         """The name of an event's icon; mirrors ``markOf`` in web/events.js."""
-        if event.kind == "backend_out" and event.data.get("reason") in self._look["meant"]:
-            return "drained"
-        if event.kind == "backend_out" and event.data.get("held"):
-            return "held"
-        mark: str = self._look["events"].get(event.kind, ["note"])[0]
-        return mark
+        usual: str = self._look["events"].get(event.kind, ["note"])[0]
+        if event.kind != "backend_out":
+            return usual
+        if event.data.get("has_other_role"):
+            return "idle"
+        return str(self._look["meant"].get(event.data.get("reason"), usual))
+
+    def _vip_word(self, vip: schema.VIP) -> str:
+        """A VIP's state in the words of the commands; mirrors ``vipWord`` in web/vips.js."""
+        return "down" if vip.outage == "failed_open" else str(self._look["vip_words"].get(vip.state, vip.state))
+
+    def _trouble_first(self, vip: schema.VIP) -> tuple[object, ...]:
+        """A key for sorting; mirrors ``troubleFirst`` in web/vips.js."""
+        troubles, word = self._look["troubles"], self._vip_word(vip)
+        rank = troubles.index(word) if word in troubles else len(troubles)
+        is_refusing = vip.state == "empty" and vip.refused > 0
+        return rank, not is_refusing, natural(vip.name or vip.vip), vip.vip
+
+    def _target(self, vips: Sequence[schema.VIP], finding: schema.Finding) -> str:
+        """Where a finding leads; mirrors ``target`` in web/summary.js. A count of VIPs leads to the first of them."""
+        if finding.node:
+            return f"#node={fragment(finding.node)}"
+        if finding.vip:
+            return f"#vip={fragment(finding.vip)}"
+        if finding.state in _STATES_OF_NODES:
+            return "#members"
+        word = self._look["vip_words"].get(finding.state, finding.state)
+        if word not in self._look["troubles"]:
+            return ""
+        words = {"down", "empty"} if word == "down" else {word}  # the summary counts an empty VIP with clients as down
+        return next((f"#vip={fragment(vip.vip)}" for vip in vips if self._vip_word(vip) in words), "#vips")
 
     def render(
         self,
@@ -98,13 +126,7 @@ class WebPage:
         ``events``, in any order, are those shown without JavaScript. Send the result as UTF-8 ``text/html``. Links are relative
         (``web/``, ``v1/``), so that the page works under any proxy prefix.
         """
-        vips = sorted(backends.vips, key=lambda vip: (vip.name or vip.vip, vip.vip))
-        numbers = status.members
-        total = schema.BackendCounts(
-            in_=sum(vip.counts.in_ for vip in vips),
-            held=sum(vip.counts.held for vip in vips),
-            out=sum(vip.counts.out for vip in vips),
-        )
+        vips = sorted(backends.vips, key=self._trouble_first)
         return self._template.render(
             status=status,
             members=sorted(members.members, key=lambda member: (natural(member.label), member.id)),
@@ -112,12 +134,13 @@ class WebPage:
             events=events,
             at=at.astimezone(UTC),
             today=at.astimezone(UTC).date().isoformat(),
-            member_counts=_format_counts(numbers, "alive", "suspect", "unheard", "down", "left"),
-            backend_counts=counted(total),
+            member_counts=_format_counts(status.members, "alive", "suspect", "unheard", "down", "left"),
+            backend_counts=counted(vips),
             vips=vips,
-            vips_open=total.in_ + total.held + total.out <= OPEN_BACKENDS_MAX,
+            vips_open=sum(map(_size, vips)) <= OPEN_BACKENDS_MAX,
             shown_vips=_rows(vips),
             refused=_refused(backends),
+            target=partial(self._target, vips),
         )
 
 
@@ -125,10 +148,22 @@ def _rows(vips: Sequence[schema.VIP]) -> Iterator[tuple[schema.VIP, list[schema.
     """Each VIP, those of its backends that fit into :data:`ROWS_MAX`, and the number left out."""
     room = ROWS_MAX
     for vip in vips:
-        number = vip.counts.in_ + vip.counts.held + vip.counts.out
+        number = _size(vip)
         size = min(number, room)
         room -= size
-        yield vip, sorted(islice(vip.backends, size), key=lambda row: natural(_endpoint(row))), number - size
+        rows = [_with_reason(row, vip) for row in islice(vip.backends, size)]
+        yield vip, sorted(rows, key=lambda row: natural(_endpoint(row))), number - size
+
+
+def _size(vip: schema.VIP) -> int:
+    return vip.counts.in_ + vip.counts.held + vip.counts.out
+
+
+def _with_reason(backend: schema.Backend, vip: schema.VIP) -> schema.Backend:
+    """A failed backend that is kept in use has no reason of its own."""
+    if backend.failing and not backend.reason and vip.failed_open:
+        return replace(backend, reason=vip.failed_open[0])
+    return backend
 
 
 def _refused(backends: schema.Backends) -> list[str]:
@@ -175,10 +210,39 @@ def _format_counts(numbers: object, *names: str) -> str:
     return ", ".join(f"{getattr(numbers, name)} {name}" for name in names if getattr(numbers, name))
 
 
-def counted(counts: schema.BackendCounts) -> str:
-    """Format backend counts: ``3 of 4 backends in use``; mirrors ``counted`` in web/vips.js."""
-    total = counts.in_ + counts.held + counts.out
-    return f"{counts.in_} of {total} backend{'' if total == 1 else 's'} in use" if total else "no backends"
+def counted(vips: Sequence[schema.VIP]) -> str:
+    """Count the backends of VIPs: ``3 of 4 backends in use``; mirrors ``counted`` in web/vips.js."""
+    total = sum(map(_size, vips))
+    if not total:
+        return "no backends"
+    good = sum(vip.counts.in_ for vip in vips if vip.outage != "failed_open")
+    verb = "working" if any(vip.outage == "failed_open" for vip in vips) else "in use"  # failed backends are in use then
+    return f"{good} of {total} backend{'' if total == 1 else 's'} {verb}"
+
+
+def _outage_note(vip: schema.VIP) -> str:
+    """What becomes of the clients of a VIP that has no working backend; mirrors ``outageNote`` in web/vips.js."""
+    if vip.outage == "failed_open":
+        return "no backend works, so clients still go to those that have failed"
+    refused = f" ({strings.counted(vip.refused, 'connection')} so far on this host)" if vip.refused else ""
+    return f"no backend is in use, so clients are refused{refused}"
+
+
+def _backend_word(backend: schema.Backend) -> str:
+    """A backend's state in the words of the commands; mirrors ``backendWord`` in web/vips.js."""
+    if backend.state != "in" and backend.drain is not None:
+        return "drained"
+    if backend.failing:
+        return "failed"
+    return "in" if backend.state == "in" else "idle"
+
+
+def _author(override: schema.Mark | schema.SetWeight) -> str:
+    return f"{override.by} on {override.host}" if override.host else override.by
+
+
+def _signed(override: schema.Mark | schema.SetWeight) -> str:
+    return f"{_author(override)}: {override.reason}" if override.reason else _author(override)
 
 
 def _places(vip: schema.VIP) -> str:
@@ -197,7 +261,9 @@ def why(backend: schema.Backend) -> str:
     reason = "" if drain is not None and backend.cause == "drained" else backend.reason
     parts = [reason, "" if backend.detail == backend.agent else backend.detail]  # the node is named beside it
     if drain is not None:
-        parts.append(f"drained by {drain.by}: {drain.reason}" if drain.reason else f"drained by {drain.by}")
+        parts.append(f"drained by {_signed(drain)}")
+    if backend.weight_set is not None:
+        parts.append(f"weight {backend.weight_set.weight} set by {_signed(backend.weight_set)}")
     if check is not None and check.reason not in parts:
         parts.append(check.reason)
     return "; ".join(filter(None, parts))
@@ -221,6 +287,7 @@ def _table_problems(kernel: schema.Kernel) -> str:
 _VALUES: Final[Mapping[type, Mapping[str, Callable[[Any], object]]]] = {
     schema.Backend: {
         "address": lambda row: f"{_endpoint(row)} ({row.name})" if row.name else _endpoint(row),
+        "state": _backend_word,
         "reason": why,
         "connections": lambda row: "-" if row.connections is None else row.connections.active,
     },

@@ -12,6 +12,7 @@ from msgspec import convert, to_builtins
 from pyminuteman import __version__
 from pyminuteman.api import schema
 from pyminuteman.views.summary import counts_if_many
+from pyminuteman.vips.shown import with_title
 
 STARTED_AT = datetime.now(UTC) - timedelta(minutes=10)
 HOSTILE_SCRIPT = "globalThis.harmed=1"
@@ -36,16 +37,38 @@ def _vip_state(vip: dict[str, Any]) -> str:
     missing = [backend for backend in vip["backends"] if backend["state"] != "in"]
     if len(missing) == len(vip["backends"]):
         return "out" if missing else "empty"
-    if all(backend["drain"] for backend in missing):
-        return "partial" if missing else "in"
-    return "degraded"
+    if any(backend["failing"] for backend in vip["backends"]):
+        return "degraded"
+    return "partial" if missing else "in"
+
+
+def _outage(vip: dict[str, Any]) -> str:
+    if vip["failed_open"]:
+        return "failed_open"
+    if any(backend["state"] == "in" for backend in vip["backends"]):
+        return ""
+    return "down" if any(backend["failing"] for backend in vip["backends"]) else "empty"
+
+
+def _vip_finding(vip: dict[str, Any]) -> dict[str, Any]:
+    state, total = _vip_state(vip), len(vip["backends"])
+    if vip["failed_open"]:
+        state, text = "out", " is down: all its backends fail their health checks"
+    elif state == "empty":
+        state, text = "out" if vip["refused"] else state, " refuses its clients: its source has no backend that is ready"
+    elif state == "out":
+        text = f" refuses its clients: all {total} backends are out"
+    else:
+        text = f": {_counts(vip['backends'])['in']} of {total} backends in use"
+    since = min((backend["since"] for backend in vip["backends"] if backend["failing"]), default=None)
+    return _finding(state, with_title(vip["name"] or vip["vip"], vip["title"]) + text, since=since, vip=vip["vip"])
 
 
 def _in_brief(findings: list[dict[str, Any]], noun: str) -> list[dict[str, Any]]:
     return to_builtins(counts_if_many([finding["state"] for finding in findings], noun)) or findings
 
 
-def _finding(state: str, text: str, **about: str) -> dict[str, Any]:
+def _finding(state: str, text: str, **about: str | None) -> dict[str, Any]:
     return {"state": state, "text": text, "since": None, "node": None, "vip": None, **about}
 
 
@@ -89,6 +112,9 @@ class PageCluster:
         self.life = "1" * 16
         self.now = 60.0
         self.looks = 0
+        self.steady_rate: float | None = None  # connections a second for each unit of weight, in place of waves
+        self._looked_at = datetime.now(UTC)
+        self._connections: dict[tuple[str, str], float] = {}
         for kind, text in (
             ("source_good", "mesos: the leader is 10.0.0.1:5050; 1 VIP"),
             (
@@ -115,7 +141,8 @@ class PageCluster:
                 "vip": f"tcp://198.18.{i // 250}.{i % 250 + 1}:{80 if i else 443}", "name": name,
                 "addresses": [f"198.18.{i // 250}.{i % 250 + 1}"], "port": 80 if i else 443, "protocol": "tcp",
                 "scheduler": "wlc", "principal": "", "sources": ["web"],
-                "claimed_by": [self.names[self.ids[0]]], "failed_open": [],
+                "claimed_by": [self.names[self.ids[0]]], "failed_open": [], "title": HOSTILE[2] if self.hostile else "",
+                "refused": 0,
                 "backends": [self._backend(i, j) for j in range(share)],
             })  # fmt: skip
         return made
@@ -129,6 +156,7 @@ class PageCluster:
             "connections": {"active": 3 + index % 5, "inactive": 2},
             "outcomes": {"opened": 1200 + 17 * index, "failed": index % 3, "reset": 0, "latency_ms": 0.4 + index % 7 / 10},
             "since": _time(0), "ejections": 0, "slow_start_percent": None, "retried": 0,
+            "checked": True, "failing": False, "failures": 0,
             "last_check": {"passed": True, "reason": "", "at": _time(590), "node": self.names[node]}
                           if node == self.ids[0] else None,
         }  # fmt: skip
@@ -151,18 +179,19 @@ class PageCluster:
                 if backend["node"] == self.names[one]:
                     reason = "" if held == "in" else f"{self.names[one]} is {state}"
                     backend.update(state=held, reason=reason, effective_weight=backend["weight"] if held == "in" else 0)
-                    backend["since"] = _time(self.now)
+                    backend["failures"] += held != "in" and not backend["failing"]
+                    backend.update(since=_time(self.now), failing=held != "in")
         return self.say(f"member_{'up' if state == 'alive' else state}", f"{self.names[one]} is {state}")
 
     def drain(self, index: int, by: str, reason: str) -> dict[str, Any]:
         one = self.ids[index]
-        self.drained[one] = {"by": by, "at": _time(self.now), "reason": reason}
+        self.drained[one] = {"by": by, "at": _time(self.now), "reason": reason, "host": self.names[self.ids[0]]}
         for vip in self.vips:
             for backend in vip["backends"]:
                 if backend["node"] == self.names[one]:
                     backend.update(state="held", reason="an operator drains it", cause="drained", effective_weight=0)
-                    backend.update(drain=self.drained[one], since=_time(self.now))
-        return self.say("drained", f"{self.names[one]} drained by {by}: {reason}")
+                    backend.update(drain=self.drained[one], failing=False, since=_time(self.now))
+        return self.say("drained", f"{self.names[one]} is drained by {by} on {self.names[self.ids[0]]}: {reason}")
 
     def fail(self, vip: int, backends: int) -> None:
         """So many backends of a VIP fail their health checks."""
@@ -171,8 +200,22 @@ class PageCluster:
             backend.update(
                 state="out", reason="it fails its health check", effective_weight=0, last_check=check, since=_time(self.now)
             )
+            backend.update(failing=True, failures=backend["failures"] + 1)
             place = f"{self.vips[vip]['vip']}: {backend['address']}:{backend['port']}"
             self.say("backend_out", f"{place} is left out: it fails its health check")
+
+    def fail_open(self, vip: int) -> None:
+        """All backends of a VIP fail their health checks, and it goes on using them."""
+        self.vips[vip]["failed_open"] = ["it fails its health check"]
+        for backend in self.vips[vip]["backends"]:
+            check = {"passed": False, "reason": "answered 503", "at": None, "node": backend["node"]}
+            backend.update(failing=True, failures=backend["failures"] + 1, last_check=check, since=_time(self.now))
+        name = with_title(self.vips[vip]["vip"], self.vips[vip]["title"])
+        self.say("failed_open", f"{name} is down: all its backends fail their health checks")
+
+    def give_title(self, vip: int, title: str) -> None:
+        """Only a VIP with a fixed address has a title, so it loses its name."""
+        self.vips[vip].update(name="", title=title)
 
     # What is answered
 
@@ -213,22 +256,22 @@ class PageCluster:
             _finding(state, f"{self.names[vip]} {state}", since=_time(self.since[vip]), node=self.names[vip])
             for state, vip in troubled
         ]
-        vips = []
-        for vip in self.vips:
-            if (state := _vip_state(vip)) in {"out", "degraded"}:
-                text = (
-                    f"{vip['name'] or vip['vip']}: {_counts(vip['backends'])['in'] or 'none'} of "
-                    f"{len(vip['backends'])} backends in use"
-                )
-                since = min(backend["since"] for backend in vip["backends"] if backend["state"] != "in")
-                vips.append(_finding(state, text, since=since, vip=vip["vip"]))
+        of_vips = [_vip_finding(vip) for vip in self.vips]
+        down, degraded, empty = ([row for row in of_vips if row["state"] == state] for state in ("out", "degraded", "empty"))
+        vips = down + degraded
         more = [_finding("more", f"{len(vips) - 5} more VIPs")] if len(vips) > 5 else []
         problems = [_finding("problem", problem["text"]) for problem in self.problems]
-        found = [*nodes, *vips[:5], *more, *problems]
-        brief = [*_in_brief(nodes, "node"), *_in_brief(vips, "VIP"), *problems]
+        found = [*nodes, *vips[:5], *more, *problems, *empty[:5]]
+        brief = [*_in_brief(nodes, "node"), *_in_brief(down, "VIP"), *_in_brief(degraded, "VIP"), *problems]
+        brief += _in_brief(empty, "VIP")
         drains = [(self.names[target], drain) for target, drain in self.drained.items() if drain]
         drained = [
-            _finding("drained", f"{name} drained by {drain['by']}: {drain['reason']}", since=drain["at"], node=name)
+            _finding(
+                "drained",
+                f"{name} drained by {drain['by']} on {drain['host']}: {drain['reason']}",
+                since=drain["at"],
+                node=name,
+            )
             for name, drain in drains
         ]
         verdict = "bad" if any(item["state"] == "out" for item in found) else "degraded" if found else "good"
@@ -273,65 +316,67 @@ class PageCluster:
         if self.hostile:
             refused = [{"vip": HOSTILE[1], "claimant": {"source": HOSTILE[2], "principal": ""}, "node": HOSTILE[0],
                         "reason": HOSTILE[3], "detail": HOSTILE[4], "backend": None}]  # fmt: skip
-        vips = [{**vip, "counts": _counts(vip["backends"]), "state": _vip_state(vip)} for vip in self.vips]
+        vips = [
+            {**vip, "counts": _counts(vip["backends"]), "state": _vip_state(vip), "outage": _outage(vip)} for vip in self.vips
+        ]
         return {"version": 1, "vips": vips, "refused": refused, "conflicts": [HOSTILE[0]] if self.hostile else []}
 
     def history(self) -> dict[str, Any]:
         """A quarter of an hour, which has just ended."""
-        curves = [
-            {"vip": vip["vip"], "connections": (rates := [self._rate(i, vip, at) for at in range(-90, 0)]),
-             "bytes": [rate * 8_840 for rate in rates]}
-            for i, vip in enumerate(self.vips)
-        ]  # fmt: skip
+        curves = []
+        for i, vip in enumerate(self.vips):
+            rates = [self._rate(i, vip, at) for at in range(-90, 0)]
+            whole, volumes = [round(rate) for rate in rates], [round(rate * 8_840) for rate in rates]
+            curves.append({"vip": vip["vip"], "connections": whole, "bytes": volumes, "exact_connections": rates})
         now = datetime.now(UTC)
         times = [(now + timedelta(seconds=10 * at)).isoformat() for at in range(-90, 0)]
         return {"version": 1, "times": times, "vips": curves, "left_out": 0}
 
-    def _rate(self, index: int, vip: dict[str, Any], at: float) -> int:
+    def _rate(self, index: int, vip: dict[str, Any], at: float) -> float:
+        return sum(backend["weight"] for backend in vip["backends"]) * self._rate_per_weight(index, at)
+
+    def _rate_per_weight(self, index: int, at: float) -> float:
+        if self.steady_rate is not None:
+            return self.steady_rate
         wave = 1 + 0.35 * math.sin(at / 7 + index) + 0.12 * math.sin(at * 1.7 + 2 * index) + 0.1 * self.random.random()
-        return int(sum(backend["weight"] for backend in vip["backends"]) * 9 * wave / (index + 1))
+        return 9 * wave / (index % 10 + 1)
 
     def statistics(self) -> dict[str, Any]:
         self.looks += 1
+        now = datetime.now(UTC)
+        seconds, self._looked_at = (now - self._looked_at).total_seconds(), now
         services = []
         for i, vip in enumerate(self.vips):
-            wave = (
-                1 + 0.35 * math.sin(self.looks / 7 + i) + 0.12 * math.sin(self.looks * 1.7 + 2 * i) + 0.1 * self.random.random()
-            )
-            rows = []
-            for j, backend in enumerate(vip["backends"]):
-                share = backend["effective_weight"] * wave * (9 + 3 * math.sin(self.looks / 3 + j)) / (i + 1)
+            rows, each = [], self._rate_per_weight(i, self.looks)
+            for backend in vip["backends"]:
+                rate = backend["effective_weight"] * each
                 rows.append({"address": backend["address"], "port": backend["port"], "weight": backend["effective_weight"],
-                             "active": int(share) + 1, "inactive": 2, **self._counted(share)})  # fmt: skip
-            services.append(
-                {
-                    "service": vip["vip"],
-                    "vip": vip["vip"],
-                    **self._counted(sum(row["rates"]["connections"] for row in rows)),
-                    "backends": rows,
-                }
-            )
-        return {"version": 1, "time": datetime.now(UTC).isoformat(), "services": services}
+                             **backend["connections"],
+                             **self._counted((vip["vip"], backend["address"]), rate, seconds)})  # fmt: skip
+            rate = sum(row["weight"] for row in rows) * each
+            counted = self._counted((vip["vip"], ""), rate, seconds)
+            services.append({"service": vip["vip"], "vip": vip["vip"], **counted, "backends": rows})
+        return {"version": 1, "time": now.isoformat(), "services": services}
 
-    def _counted(self, share: float) -> dict[str, Any]:
-        totals = {
-            "connections_total": self.looks * 100,
-            "in_bytes_total": self.looks * 10_000,
-            "out_bytes_total": self.looks * 100_000,
-            "in_packets_total": self.looks * 700,
-            "out_packets_total": self.looks * 900,
-        }
-        rates = {
-            "connections": share,
-            "in_bytes": share * 640,
-            "out_bytes": share * 8_200,
-            "in_packets": share * 7,
-            "out_packets": share * 9,
-        }
-        return {**totals, "rates": rates}
+    def _counted(self, row: tuple[str, str], rate: float, seconds: float) -> dict[str, Any]:
+        """The totals and rates of a row after more seconds at this rate. They are whole numbers, as the kernel's are."""
+        total = self._connections[row] = self._connections.get(row, 1000) + rate * seconds
+        sizes = {"connections": 1, "in_bytes": 640, "out_bytes": 8_200, "in_packets": 7, "out_packets": 9}
+        totals = {f"{name}_total": int(total * size) for name, size in sizes.items()}
+        return {**totals, "rates": {name: round(rate * size) for name, size in sizes.items()}}
 
     def since_event(self, since: int, life: str = "") -> dict[str, Any]:
         since = since if life in {"", self.life} else 0
         kept = [event for event in self.events if event["id"] >= self.oldest]
         chosen = [event for event in kept if event["id"] > since]
         return {"version": 1, "life": self.life, "events": chosen, "oldest": self.oldest, "newest": len(self.events)}
+
+
+def incident() -> PageCluster:
+    """500 VIPs, of which four are short of a backend and one, "shop", is dead. All five come late by name."""
+    cluster = PageCluster(5, vips=500, backends=1000)
+    for vip in (240, 310, 420, 480):
+        cluster.fail(vip, 1)
+    cluster.give_title(499, "shop")
+    cluster.fail_open(499)
+    return cluster

@@ -35,9 +35,12 @@ def _live(page: Browser, server: PageServer, width: int, height: int) -> None:
     page.until("it is live", lambda: page.text(".connection") == "live", 30)
     page.until_true("performance.getEntriesByName('graph-settle').length", seconds=30)
     page.until_true("document.querySelector('.vip .spark .stroke').getAttribute('d')")
+    looks = server.cluster.looks
+    page.until("it has had time to compute rates", lambda: server.cluster.looks >= looks + 3, 30)
 
 
 def _node_down(server: PageServer) -> None:
+    server.cluster.give_title(0, "shop")
     server.cluster.turn(2, "suspect")
     server.cluster.turn(2, "down")
     server.cluster.drain(3, "anna", "new disk")
@@ -50,16 +53,21 @@ def _five_light(page: Browser, server: PageServer) -> None:
 
 def _five_dark(page: Browser, server: PageServer) -> None:
     page.prefer(prefers_color_scheme="dark")
-    server.cluster.fail(2, 4)
+    server.cluster.give_title(0, "shop")
+    server.cluster.fail(1, 1)
+    server.cluster.fail_open(0)
     _live(page, server, 1400, 1010)
 
 
 def _narrow(page: Browser, server: PageServer) -> None:
-    _node_down(server)
+    server.cluster.give_title(0, "shop")
+    server.cluster.fail(1, 1)
+    server.cluster.fail_open(0)
     _live(page, server, 390, 1000)
 
 
 def _without_scripts(page: Browser, server: PageServer) -> None:
+    _node_down(server)
     page.scripts(allowed=False)
     page.open(server.url, 1280, 1200)
     page.scripts(allowed=True)

@@ -49,6 +49,7 @@ const show = {
   topology: (data) => graph.update(data, feeds.all.members.data),
   backends: (data) => {
     vips.update(data);
+    overview.summary.setFirsts(vips.firsts);
   },
   statistics: (data) => vips.live(data),
   history: (data) => vips.past(data),
@@ -102,11 +103,9 @@ function showConnection() {
       times.length ? `connection lost, showing data from ${clock(Math.max(...times))}` : `no answer: ${failing[0].error}`,
     ];
   } else if (failing.length) {
-    const oldest = failing.map((feed) => (feed.goodAt === null ? "never" : clock(feed.goodAt))).sort()[0];
-    [word, text] = [
-      "suspect",
-      `no answer: ${failing.map((feed) => `${feed.name} (${feed.error})`).join(", ")}; showing its data from ${oldest}`,
-    ];
+    const known = failing.map((feed) => feed.goodAt).filter((at) => at !== null);
+    const shown = known.length ? `; showing its data from ${clock(Math.min(...known))}` : "";
+    [word, text] = ["suspect", `no answer: ${failing.map((feed) => `${feed.name} (${feed.error})`).join(", ")}${shown}`];
   } else if (late.length) {
     const oldest = Math.min(...late.map((feed) => feed.goodAt));
     [word, text] = ["suspect", `waiting for an answer, showing data from ${clock(oldest)}`];

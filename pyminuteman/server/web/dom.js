@@ -10,10 +10,7 @@ const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200e\u200f\u2028-\u202
 
 // What page.json says, which the page that the server rendered goes by as well.
 const look = JSON.parse(document.body.dataset.look);
-export const { shapes: SHAPES, events: EVENTS, columns: COLUMNS, meant: MEANT } = look;
-
-// A backend's state for people, to whom "held" means a change that waits for confirmation.
-export const backendWord = (state) => (Object.hasOwn(look.backend_words, state) ? look.backend_words[state] : state);
+export const { shapes: SHAPES, events: EVENTS, columns: COLUMNS, meant: MEANT, vip_words: VIP_WORDS, troubles: TROUBLES } = look;
 
 export function shown(value) {
   let text = String(value ?? "");
@@ -83,9 +80,11 @@ export function keyed(parent, items, keyOf, make, update) {
   }
   for (const [key, made] of before) if (!after.has(key)) made.remove();
   if (before.size === 0) parent.replaceChildren();
+  const focused = parent.contains(document.activeElement) ? document.activeElement : null;
   let next = parent.firstChild;
   for (const made of after.values()) {
-    if (made === next) next = next.nextSibling;
+    // Moving an element takes the focus from it, so the others are moved around it.
+    if (made === next || made.contains(focused)) next = made.nextSibling;
     else parent.insertBefore(made, next);
   }
   while (next) {

@@ -14,7 +14,7 @@ const FRESH_MS = 2000;
 const BEHIND_MS = 2000; // for so long the stream may be behind an answer
 
 const GROUPS = [
-  ["", "All"],
+  ["", "All but kernel writes"],
   ["members", "Members"],
   ["vips", "VIPs"],
   ["sources", "Sources"],
@@ -163,7 +163,7 @@ export class Events {
   show() {
     this.frame = 0;
     const group = this.filter.value;
-    const chosen = [...this.known.values()].filter((event) => !group || EVENTS[event.kind]?.[1] === group || event.kind === "note");
+    const chosen = [...this.known.values()].filter((event) => isInGroup(event, group));
     const latest = chosen.sort(older).slice(-SHOWN_MOST).reverse();
     keyed(
       this.list,
@@ -190,10 +190,18 @@ export class Events {
   }
 }
 
-// That a backend takes no connections because it is drained is no failure; nor is it out while it is held.
+function isInGroup({ kind }, group) {
+  if (kind === "note") return true;
+  if (group === "") return kind !== "sync"; // one follows nearly every other event, and says less
+  return EVENTS[kind]?.[1] === group;
+}
+
+// A backend that is out on purpose has not failed.
 function markOf({ kind, data }) {
-  if (kind === "backend_out" && MEANT.includes(data?.reason)) return "drained";
-  return kind === "backend_out" && data?.held ? "held" : (EVENTS[kind]?.[0] ?? "note");
+  const usual = EVENTS[kind]?.[0] ?? "note";
+  if (kind !== "backend_out") return usual;
+  if (data?.has_other_role) return "idle";
+  return MEANT[data?.reason] ?? usual;
 }
 
 // Strictly by time: what takes longer to find out is told later, with the time when it happened.

@@ -5,29 +5,65 @@ import { Series } from "./sparkline.js";
 
 export const addressOf = (row) => hostPort(row.address, row.port);
 
+// The kernel adds up its counters every two seconds, so a rate needs more time than that.
+const SPAN_LEAST_MS = 3000;
+const SPAN_MOST_MS = 13000; // a step of the charts, and the longest pause between two requests
+
 const none = () => ({ connections: 0, in_bytes: 0, out_bytes: 0 });
+const NAMES = Object.keys(none());
 
 const add = (rates, more) => {
-  for (const name of Object.keys(rates)) rates[name] += Number.isFinite(more[name]) ? more[name] : 0;
+  for (const name of NAMES) rates[name] += more[name];
 };
 
-// VIP -> {rates, backends: address -> {active, rates}}, each the sum of its services.
-export function byVIP(services) {
-  const found = new Map();
-  for (const service of services) {
-    const key = service.vip || service.service;
-    if (!found.has(key)) found.set(key, { rates: none(), backends: new Map() });
-    const { rates, backends } = found.get(key);
-    add(rates, service.rates);
-    for (const row of service.backends) {
-      const address = addressOf(row);
-      if (!backends.has(address)) backends.set(address, { active: 0, rates: none() });
-      const sum = backends.get(address);
-      sum.active += row.active;
-      add(sum.rates, row.rates);
-    }
+// The rates between the first and the last of some readings. The kernel's own rates are whole numbers, so they serve only until the
+// counters can tell, and their 0 means NaN: it may be anything below one half.
+function ratesOf(readings) {
+  const [first, last] = [readings[0], readings.at(-1)];
+  const span = last.moment - first.moment;
+  const rates = none();
+  for (const name of NAMES) {
+    const total = `${name}_total`;
+    if (span >= SPAN_LEAST_MS) rates[name] = ((last.row[total] - first.row[total]) * 1000) / span;
+    else if (last.row[total] > 0) rates[name] = last.row.rates[name] || NaN;
   }
-  return found;
+  return rates;
+}
+
+// Turns the counters of successive answers into rates.
+export class Meter {
+  constructor() {
+    this.readings = new Map();
+  }
+
+  // VIP -> {rates, backends: address -> {active, rates}}, each the sum of its services.
+  byVIP(services, moment) {
+    const before = this.readings;
+    this.readings = new Map(); // what is not listed any more is forgotten
+    const measure = (key, row) => {
+      const readings = (before.get(key) ?? [])
+        .filter((earlier) => earlier.moment < moment && moment - earlier.moment <= SPAN_MOST_MS)
+        .filter((earlier) => NAMES.every((name) => earlier.row[`${name}_total`] <= row[`${name}_total`])); // or it was zeroed
+      readings.push({ moment, row });
+      this.readings.set(key, readings);
+      return ratesOf(readings);
+    };
+    const found = new Map();
+    for (const service of services) {
+      const key = service.vip || service.service;
+      if (!found.has(key)) found.set(key, { rates: none(), backends: new Map() });
+      const { rates, backends } = found.get(key);
+      add(rates, measure(service.service, service));
+      for (const row of service.backends) {
+        const address = addressOf(row);
+        if (!backends.has(address)) backends.set(address, { active: 0, rates: none() });
+        const sum = backends.get(address);
+        sum.active += row.active;
+        add(sum.rates, measure(`${service.service} ${address}`, row));
+      }
+    }
+    return found;
+  }
 }
 
 export const sumOf = (services) => {
@@ -61,10 +97,10 @@ export class Curves {
   begin({ times, vips }) {
     times.forEach((time, at) => {
       const moment = Date.parse(time);
-      const there = vips.filter((vip) => vip.connections[at] !== null);
-      for (const { vip, connections, bytes } of there) this.put(vip, moment, connections[at], bytes[at]);
+      const there = vips.filter((vip) => vip.exact_connections[at] !== null);
+      for (const { vip, exact_connections, bytes } of there) this.put(vip, moment, exact_connections[at], bytes[at]);
       const sum = (name) => there.reduce((all, vip) => all + vip[name][at], 0);
-      this.put("", moment, sum("connections"), sum("bytes"));
+      this.put("", moment, sum("exact_connections"), sum("bytes"));
     });
   }
 

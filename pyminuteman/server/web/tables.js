@@ -1,7 +1,7 @@
 // Tables, as page.json describes them: the same columns as in the page that the server rendered, and some that only scripts can fill.
 
-import { MEANT, backendWord, h, keyed, mark, set, setText } from "./dom.js";
-import { when } from "./format.js";
+import { h, keyed, mark, set, setText } from "./dom.js";
+import { author, when } from "./format.js";
 import { fragment } from "./links.js";
 
 const time = (moment) => h("time", { datetime: moment, title: moment }, when(moment));
@@ -10,7 +10,6 @@ const node = (name) => (name ? h("a", { href: fragment("node", name) }, name) : 
 // What a column has as its "as": from the value, and the row that it is of.
 const FORMS = {
   mark: (word) => mark(word),
-  state: (word, row) => mark(MEANT.includes(row.cause) ? "drained" : word, backendWord(word)),
   time: (moment) => (moment ? time(moment) : "-"),
   node,
   holder: (name) => (name ? node(name) : mark("failed", "no holder")),
@@ -19,13 +18,16 @@ const FORMS = {
   weight: (weight, row) => {
     const slowly = row.slow_start_percent ? ` (slow start, ${row.slow_start_percent} %)` : "";
     if (row.effective_weight === weight) return `${weight}${slowly}`;
-    return h("span", {}, h("strong", {}, row.effective_weight), ` of ${weight}${slowly}`);
+    const usual = row.effective_weight < weight ? `of ${weight}` : `(source: ${weight})`;
+    return h("span", {}, h("strong", {}, row.effective_weight), ` ${usual}${slowly}`);
   },
   check: (check, row) => {
-    if (!check) return row.checked ? "" : "not checked";
+    if (!check && !row.checked) return "not checked";
+    if (!check && row.failing) return "-"; // the node that checks it may be the one that has died
+    if (!check) return row.health ? "not yet" : "by another node"; // nodes tell each other only of failures
     return h("span", {}, mark(check.passed ? "passed" : "failed"), " ", check.at ? time(check.at) : `on ${check.node}`);
   },
-  drain: (drain, row) => (drain ? mark("drained", `by ${drain.by}: ${drain.reason}`) : row.drained ? mark("drained") : null),
+  drain: (drain, row) => (drain ? mark("drained", `by ${author(drain)}: ${drain.reason}`) : row.drained ? mark("drained") : null),
 };
 
 // A table with a caption for those who hear it, in a frame that scrolls, and is a stop for Tab, where the table is too wide for it.

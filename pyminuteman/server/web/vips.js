@@ -1,12 +1,12 @@
-// The VIPs with their backends: a line each, that opens to a table. Lines and rows are in an order that does not change while one looks;
+// The VIPs with their backends: a line each, that opens to a table. Lines in trouble come first, and rows keep their order;
 // a table is made when it is opened, and curves are drawn where they are seen, so that thousands of backends cost what is on the screen.
 
-import { COLUMNS, backendWord, h, keyed, mark, set, setMark, setNote, setText, takeOver, tools } from "./dom.js";
-import { bytes, count, natural, plural } from "./format.js";
+import { COLUMNS, TROUBLES, VIP_WORDS, h, keyed, mark, set, setMark, setNote, setText, takeOver, tools } from "./dom.js";
+import { author, bytes, count, natural, plural } from "./format.js";
 import { fragment } from "./links.js";
 import { ROWS_FIRST, worstFirst } from "./members.js";
 import { draw, sparkline } from "./sparkline.js";
-import { Curves, addressOf, byVIP, sumOf } from "./statistics.js";
+import { Curves, Meter, addressOf, sumOf } from "./statistics.js";
 import { rows, table } from "./tables.js";
 
 const OPEN_MOST = 15; // backends in all, up to which every table stands open (as page.py has it)
@@ -14,14 +14,50 @@ const FOUND_MOST = 60; // and of those that a filter has found
 const LINES_FIRST = 200;
 const NAMED_MOST = 100; // open lines that a request names; of more, the statistics of all backends are asked for
 const roomy = matchMedia("(min-width: 40.01rem)"); // elsewhere a closed line says enough, and a table pushes all else away
-const STATES = ["in", "held", "out"];
-const TROUBLED = ["out", "degraded"];
+const NOT_IN = ["failed", "drained", "idle"]; // the worst first
 const BACKEND = [...COLUMNS.backends, ...COLUMNS.live];
 
-function counted(numbers) {
-  const total = numbers.in + numbers.held + numbers.out;
-  return total ? `${numbers.in} of ${plural(total, "backend")} in use` : "no backends";
+// The words of the commands. page.py has these functions too.
+const vipWord = (vip) => (vip.outage === "failed_open" ? "down" : (VIP_WORDS[vip.state] ?? vip.state));
+
+function backendWord(backend) {
+  if (backend.state !== "in" && backend.drain) return "drained";
+  if (backend.failing) return "failed";
+  return backend.state === "in" ? "in" : "idle";
 }
+
+function rank(vip) {
+  const at = TROUBLES.indexOf(vipWord(vip));
+  return at < 0 ? TROUBLES.length : at;
+}
+
+// Of the empty VIPs, those with clients come first.
+const troubleFirst = (one, other) =>
+  rank(one) - rank(other) ||
+  isRefusing(other) - isRefusing(one) ||
+  natural(one.name || one.vip, other.name || other.vip) ||
+  natural(one.vip, other.vip);
+
+const isRefusing = (vip) => vip.state === "empty" && vip.refused > 0;
+const size = ({ counts }) => counts.in + counts.held + counts.out;
+const working = (vip) => (vip.outage === "failed_open" ? 0 : vip.counts.in);
+
+function counted(vips) {
+  const total = vips.reduce((sum, vip) => sum + size(vip), 0);
+  if (total === 0) return "no backends";
+  const good = vips.reduce((sum, vip) => sum + working(vip), 0);
+  const verb = vips.some((vip) => vip.outage === "failed_open") ? "working" : "in use"; // failed backends are in use then
+  return `${good} of ${plural(total, "backend")} ${verb}`;
+}
+
+function outageNote({ outage, refused }) {
+  if (!outage) return "";
+  if (outage === "failed_open") return "no backend works, so clients still go to those that have failed";
+  return `no backend is in use, so clients are refused${refused ? ` (${plural(refused, "connection")} so far on this host)` : ""}`;
+}
+
+// A failed backend that is kept in use has no reason of its own.
+const withReason = (backend, vip) => (backend.failing && !backend.reason ? { ...backend, reason: vip.failed_open[0] } : backend);
 
 // Where clients reach a VIP without DNS.
 function places(vip) {
@@ -31,10 +67,13 @@ function places(vip) {
 
 const titleOf = (backend) => (backend.name ? `${addressOf(backend)} (${backend.name})` : addressOf(backend));
 
-export const reason = (backend) => {
+const signed = (override) => (override.reason ? `${author(override)}: ${override.reason}` : author(override));
+
+const reason = (backend) => {
   const parts = [backend.drain && backend.cause === "drained" ? "" : backend.reason];
   if (backend.detail !== backend.agent) parts.push(backend.detail); // the node is named beside it
-  if (backend.drain) parts.push(`drained by ${backend.drain.by}${backend.drain.reason ? `: ${backend.drain.reason}` : ""}`);
+  if (backend.drain) parts.push(`drained by ${signed(backend.drain)}`);
+  if (backend.weight_set) parts.push(`weight ${backend.weight_set.weight} set by ${signed(backend.weight_set)}`);
   if (backend.last_check && !parts.includes(backend.last_check.reason)) parts.push(backend.last_check.reason);
   return parts.filter(Boolean).join("; ");
 };
@@ -48,9 +87,10 @@ class Traffic {
   }
 
   tell(rates) {
-    setText(this.rates[0], rates ? `${count(rates.connections)} conn/s` : "-");
-    setText(this.rates[1], rates ? `${bytes(rates.in_bytes + rates.out_bytes)}/s` : "-");
-    if (rates) set(this.rates[1], "title", `in ${bytes(rates.in_bytes)}/s, out ${bytes(rates.out_bytes)}/s`);
+    const volume = rates?.in_bytes + rates?.out_bytes;
+    setText(this.rates[0], Number.isFinite(rates?.connections) ? `${count(rates.connections)} conn/s` : "-");
+    setText(this.rates[1], Number.isFinite(volume) ? `${bytes(volume)}/s` : "-");
+    set(this.rates[1], "title", Number.isFinite(volume) ? `in ${bytes(rates.in_bytes)}/s, out ${bytes(rates.out_bytes)}/s` : null);
   }
 
   draw(curves) {
@@ -64,25 +104,29 @@ class Line {
   constructor(vip) {
     this.vip = vip;
     this.most = ROWS_FIRST;
-    this.mark = mark("in", "");
+    this.mark = mark("up", "");
     this.name = h("span", { class: "name" });
+    this.title = h("span", { class: "title" });
     this.address = h("span", { class: "address" });
     this.counts = h("span", { class: "counts" });
     this.traffic = new Traffic();
+    this.outage = h("span", { class: "outage" });
     this.why = h("span", { class: "why" });
     this.more = h("button", { type: "button", class: "quiet" });
     this.more.addEventListener("click", () => {
       this.most = Infinity;
       this.show();
     });
+    const link = h("a", { class: "link", href: fragment("vip", vip.vip), title: "Link to this VIP" }, "#");
     const summary = h(
       "summary",
       {},
       this.mark,
-      h("span", { class: "who" }, this.name, h("a", { class: "link", href: fragment("vip", vip.vip), title: "Link to this VIP" }, "#")),
+      h("span", { class: "who" }, this.name, " ", this.title, link),
       this.address,
       this.counts,
       ...this.traffic.cells,
+      this.outage,
       this.why,
     );
     this.dnsName = h("code", {});
@@ -93,6 +137,7 @@ class Line {
     const now = (row) => this.statistics?.get(addressOf(row));
     this.cells = {
       address: titleOf,
+      state: backendWord,
       reason,
       connections: (row) => now(row)?.active ?? row.connections?.active ?? "-",
       rate: (row) => (now(row) ? count(now(row).rates.connections) : "-"),
@@ -108,33 +153,30 @@ class Line {
     this.asked = asked;
     const matches = (text) => text.toLowerCase().includes(wanted);
     // Only from its beginning, or a piece of the zone would match every named VIP.
-    const whole = !wanted || matches(vip.name) || vip.dns_name?.startsWith(wanted) || matches(vip.vip) || matches(places(vip));
-    this.rows = vip.backends.filter(
-      (row) => (state === "" || row.state === state) && (whole || matches(titleOf(row)) || matches(row.node) || matches(reason(row))),
-    );
-    this.rows.sort((one, other) => natural(addressOf(one), addressOf(other)));
-    setMark(this.mark, vip.state);
+    const whole = !wanted || vip.dns_name?.startsWith(wanted) || [vip.name, vip.title, vip.vip, places(vip)].some(matches);
+    const backends = vip.backends.map((row) => withReason(row, vip)).sort((one, other) => natural(addressOf(one), addressOf(other)));
+    this.rows = backends
+      .filter((row) => state === "" || backendWord(row) === state)
+      .filter((row) => whole || [titleOf(row), row.node, reason(row)].some(matches));
+    this.matching = this.rows.length > 0 || (whole && state === ""); // an empty VIP has no row that could match
+    setMark(this.mark, vipWord(vip));
+    set(this.element, "data-state", vipWord(vip));
     setText(this.name, vip.name || vip.vip);
-    set(this.name, "title", vip.name || vip.vip);
+    setText(this.title, vip.title);
     setText(this.address, vip.name || vip.host_ports?.length ? places(vip) : "");
     setText(this.dnsName, vip.dns_name ?? "");
     this.dns.hidden = !vip.dns_name;
-    setText(this.counts, counted(vip.counts));
-    const troubled = vip.backends.filter((row) => row.state !== "in");
-    const rank = (row) => STATES.indexOf(row.state);
-    const first = troubled.sort((one, other) => rank(other) - rank(one) || natural(addressOf(one), addressOf(other)))[0];
-    const said = vip.failed_open.length
-      ? `no backend works, so failing ones stay in use: ${vip.failed_open.join(", ")}`
-      : first
-        ? `${titleOf(first)} ${backendWord(first.state)}: ${reason(first)}`
-        : "";
-    set(this.why, "class", vip.failed_open.length ? "why always" : "why"); // else the open table says it
-    setText(this.why, troubled.length > 1 && !vip.failed_open.length ? `${said}, and ${troubled.length - 1} more` : said);
+    setText(this.counts, counted([vip]));
+    setText(this.outage, outageNote(vip));
+    const [first, ...others] = NOT_IN.flatMap((word) => backends.filter((row) => backendWord(row) === word));
+    const more = others.length ? `, and ${others.length} more` : "";
+    setText(this.why, first ? `${titleOf(first)} ${backendWord(first)}: ${reason(first)}${more}` : "");
     this.show();
   }
 
-  get matching() {
-    return this.rows.length > 0;
+  // Whether somebody is looking at it, so that it must not vanish when others take its place.
+  get inUse() {
+    return this.element.isConnected && (this.element.open || this.element.contains(document.activeElement));
   }
 
   show() {
@@ -144,7 +186,7 @@ class Line {
       this.body = body;
       this.inside.append(frame, this.more);
     }
-    const shown = worstFirst(this.rows, (row) => row.state === "in", this.most);
+    const shown = worstFirst(this.rows, (row) => backendWord(row) === "in", this.most);
     rows(this.body, BACKEND, shown, addressOf, this.cells);
     this.more.hidden = shown.length === this.rows.length;
     setText(this.more, `Show all ${plural(this.rows.length, "backend")}`);
@@ -163,14 +205,17 @@ export class VIPs {
     this.data = null;
     this.lines = new Map();
     this.curves = new Curves();
+    this.meter = new Meter();
     this.services = new Map();
+    this.firsts = {};
     this.linesMost = LINES_FIRST;
     this.search = h("input", { type: "search", placeholder: "Filter VIPs and backends", "aria-label": "Filter VIPs and backends" });
     const options = [
       ["", "All states"],
-      ["in", "In use"],
-      ["held", "Quiesced (weight 0)"],
-      ["out", "Out"],
+      ["in", "In"],
+      ["failed", "Failed"],
+      ["drained", "Drained"],
+      ["idle", "Idle"],
     ];
     this.state = h(
       "select",
@@ -186,7 +231,8 @@ export class VIPs {
     this.state.addEventListener("change", filter);
     this.toggle.addEventListener("click", () => this.toggleAll());
     this.all = new Traffic();
-    this.top = h("div", { class: "top" }, h("span", {}, "Traffic of all VIPs now, with charts of the last 15 minutes"), ...this.all.cells);
+    const label = h("span", {}, "Traffic through this host only, with charts of the last 15 minutes");
+    this.top = h("div", { class: "top" }, label, ...this.all.cells);
     this.list = h("div", {});
     this.list.addEventListener("toggle", () => this.tellToggle(), true); // it does not bubble
     this.none = h("p", { class: "empty" });
@@ -213,10 +259,11 @@ export class VIPs {
     if (first) tools("vips").append(this.search, this.state, this.toggle);
     takeOver("vips", this.top, this.list, this.none, this.more, this.refusedBox);
     this.opening = first;
-    const numbers = { in: 0, held: 0, out: 0 };
-    for (const vip of data.vips) for (const state of STATES) numbers[state] += vip.counts[state];
-    setNote("vips", counted(numbers));
-    this.few = numbers.in + numbers.held + numbers.out <= OPEN_MOST;
+    setNote("vips", counted(data.vips));
+    this.few = data.vips.reduce((sum, vip) => sum + size(vip), 0) <= OPEN_MOST;
+    this.ordered = [...data.vips].sort(troubleFirst);
+    this.firsts = Object.fromEntries(TROUBLES.map((word) => [word, this.ordered.find((vip) => vipWord(vip) === word)?.vip]));
+    this.firsts.down ??= this.firsts.empty; // the first line counts an empty VIP with clients as down
     const there = new Set(data.vips.map((vip) => vip.vip));
     for (const [key, line] of this.lines) {
       if (there.has(key)) continue;
@@ -230,13 +277,9 @@ export class VIPs {
   show() {
     const wanted = this.search.value.trim().toLowerCase();
     const state = this.state.value;
-    const ordered = [...this.data.vips].sort(
-      (one, other) => natural(one.name || one.vip, other.name || other.vip) || natural(one.vip, other.vip),
-    );
-    for (const vip of ordered) this.lineOf(vip).update(vip, wanted, state);
-    const matching = ordered.map((vip) => this.lines.get(vip.vip)).filter((line) => !this.filtered || line.matching);
-    const calm = (line) => !TROUBLED.includes(line.vip.state) && line.vip.vip !== this.linked;
-    const shown = worstFirst(matching, calm, this.linesMost);
+    for (const vip of this.ordered) this.lineOf(vip).update(vip, wanted, state);
+    const matching = this.ordered.map((vip) => this.lines.get(vip.vip)).filter((line) => line.matching);
+    const shown = matching.filter((line, at) => at < this.linesMost || line.inUse || line.vip.vip === this.linked);
     keyed(
       this.list,
       shown,
@@ -335,8 +378,9 @@ export class VIPs {
 
   // What /v1/statistics says.
   live(data) {
-    this.services = byVIP(data.services);
-    this.curves.add(Date.parse(data.time), this.services);
+    const moment = Date.parse(data.time);
+    this.services = this.meter.byVIP(data.services, moment);
+    this.curves.add(moment, this.services);
     for (const [key, line] of this.lines) line.live(this.services.get(key));
     this.all.tell(sumOf(this.services));
     this.draw();

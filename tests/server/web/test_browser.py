@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.browser import Browser, browser
-from tests.support.page_cluster import HOSTILE, PageCluster
+from tests.support.page_cluster import HOSTILE, PageCluster, incident
 from tests.support.page_server import PageServer, page_server
 from tests.support.tools import tool
 
@@ -65,6 +65,32 @@ def live(page: Browser) -> None:
     page.until("the page is live", lambda: page.text(CONNECTION) == "live")
 
 
+def show(page: Browser, serve: Serve, cluster: PageCluster, scripts: bool, **window: int) -> None:
+    """Open the page with or without its scripts. The test's own can run either way."""
+    page.scripts(allowed=scripts)
+    serve(cluster, **window)
+    page.scripts(allowed=True)
+    if scripts:
+        live(page)
+
+
+def texts(page: Browser, selector: str) -> list[str]:
+    return list(page.run("return [...document.querySelectorAll(arguments[0])].map(n => n.textContent)", selector))
+
+
+def marks(page: Browser, selector: str) -> list[tuple[str, str]]:
+    """The text and the shape of each mark."""
+    shapes = page.run("return [...document.querySelectorAll(arguments[0])].map(n => n.getAttribute('href'))", f"{selector} use")
+    return [(text, shape.removeprefix("#shape-")) for text, shape in zip(texts(page, selector), shapes, strict=True)]
+
+
+def column(page: Browser, title: str) -> list[str]:
+    """The cells of a column in the table of the first VIP."""
+    page.until_true("document.querySelector('.vip tbody tr')")
+    at = texts(page, ".vip:first-of-type thead th").index(title) + 1
+    return texts(page, f".vip:first-of-type tbody tr > :nth-child({at})")
+
+
 def states_of_nodes(page: Browser) -> dict[str, str]:
     return dict(
         page.run(
@@ -112,7 +138,7 @@ def test_five_nodes(page: Browser, serve: Serve) -> None:
     assert lines == sorted(vip["name"] for vip in cluster.vips)
     page.until_true("document.querySelectorAll('.vip tbody tr').length === 12")  # open, because they are few
     assert page.run("return document.querySelectorAll('#members tbody tr').length") == 5
-    page.until_true("document.querySelectorAll('.events li').length === arguments[0]", len(cluster.events))
+    page.until_true("document.querySelectorAll('.events li').length === arguments[0]", len(cluster.events) - 1)  # no sync
 
 
 def test_a_node_goes_down_and_returns(page: Browser, serve: Serve) -> None:
@@ -179,7 +205,7 @@ def test_marks_are_told_apart_without_colour(page: Browser, serve: Serve) -> Non
     assert shapes == ["#shape-round", "#shape-triangle", "#shape-cross", "#shape-ring", "#shape-round", "#shape-question"]
     assert "1 unheard" in page.text("#graph-legend")
     assert page.run("return document.querySelectorAll('.node .badge[href]').length") == 1  # of who is drained
-    assert "drained by anna: new disk" in page.text("#vips")
+    assert "drained by anna on node-1: new disk" in page.text("#vips")
     assert page.run("return [...document.querySelectorAll('#members .mark')].every(m => m.textContent.length > 2)")
 
 
@@ -236,16 +262,203 @@ def test_an_unavailable_vip_is_marked_differently_from_a_degraded_one(page: Brow
     cluster.drain(4, "anna", "new disk")
     serve(cluster)
     live(page)
-    marks = (
-        "return [...document.querySelectorAll('.vip summary > .mark')]"
-        ".map(m => [m.innerText, m.querySelector('use').getAttribute('href')])"
-    )
-    assert page.run(marks) == [["out", "#shape-cross"], ["partial", "#shape-pause"], ["degraded", "#shape-triangle"]]
+    assert marks(page, ".vip summary > .mark") == [("down", "cross"), ("degraded", "triangle"), ("up", "round")]
     first, drained = page.text(".findings"), page.text(".drained")
-    assert re.match("web.marathon: 2 of 4 backends[ a-z]* since", first)
-    assert "api.marathon: none of 4 backends" in first
-    assert drained.startswith("node-5 drained by anna: new disk since")
+    assert re.match("api.marathon refuses its clients: .* since .*web.marathon: 2 of 4 backends in use since", first)
+    assert drained.startswith("node-5 drained by anna on node-1: new disk since")
     assert "failed on node-1" in page.run("return document.querySelector('#vips').textContent")
+
+
+@pytest.mark.parametrize("scripts", [True, False])
+@pytest.mark.parametrize(("width", "height"), [(1280, 720), (390, 660)])
+def test_the_dead_vip_among_hundreds_is_on_the_first_screen(
+    page: Browser, serve: Serve, scripts: bool, width: int, height: int
+) -> None:
+    cluster = incident()
+    cluster.vips[450]["backends"].clear()
+    show(page, serve, cluster, scripts, width=width, height=height)
+    expected = [("down", "cross"), *4 * [("degraded", "triangle")], ("empty", "ring"), ("up", "round")]
+    assert marks(page, ".vip summary > .mark")[:7] == expected
+    assert page.run("return document.querySelector('.vip summary').getBoundingClientRect().bottom") <= height
+    line = page.text(".vip summary")
+    assert "tcp://198.18.1.250:80 shop" in line
+    assert "0 of 2 backends working" in line
+    assert "clients still go to those that have failed" in line
+    assert "in use" not in line
+
+
+@pytest.mark.parametrize("scripts", [True, False])
+def test_the_counts_of_the_first_line_are_links(page: Browser, serve: Serve, scripts: bool) -> None:
+    cluster = PageCluster(10, vips=20, backends=40)
+    for node in cluster.ids[1:5]:
+        cluster.states[node] = "down"
+    for vip in range(6, 10):
+        cluster.fail(vip, 1)
+        cluster.fail(vip + 4, 2)
+        cluster.vips[vip + 8]["backends"].clear()
+    show(page, serve, cluster, scripts)
+    links = page.run("return [...document.querySelectorAll('.findings a')].map(a => [a.textContent, a.hash])")
+    assert dict(links) == {
+        "4 nodes down": "#members",
+        "4 VIPs down": "#vip=tcp://198.18.0.11:80",
+        "4 VIPs degraded": "#vip=tcp://198.18.0.7:80",
+        "4 VIPs empty": "#vip=tcp://198.18.0.15:80",
+    }
+
+
+def test_a_line_that_moves_keeps_the_focus_and_stays_open(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(5, vips=250, backends=500)
+    server = serve(cluster)
+    live(page)
+    place = "return [...document.querySelectorAll('.vip')].indexOf(line)"
+
+    def change(vip: int, expected: int, *, fails: bool) -> None:
+        cluster.vips[vip]["backends"][0].update(state="held" if fails else "in", failing=fails)
+        cluster.say("backend_out" if fails else "backend_in", "a change")
+        server.tell()
+        page.until("the line has moved", lambda: page.run(place) == expected)
+        assert page.run("return line.open && document.activeElement === line.firstChild")
+
+    choose = "globalThis.line = document.querySelectorAll('.vip')[arguments[0]]; line.open = true; line.firstChild.focus()"
+    page.run(choose, 4)
+    change(6, 0, fails=True)
+    change(249, 0, fails=True)
+    change(6, 5, fails=False)
+    page.run(choose, 0)
+    change(249, 200, fails=False)  # by its name, it is beyond the lines that are shown
+
+
+@pytest.mark.parametrize("scripts", [True, False])
+def test_an_empty_vip_shows_the_connections_that_it_has_refused(page: Browser, serve: Serve, scripts: bool) -> None:
+    cluster = PageCluster(3)
+    cluster.vips[0].update(backends=[], refused=577)
+    cluster.vips[1].update(backends=[])
+    show(page, serve, cluster, scripts)
+    assert texts(page, ".vip summary > .mark") == ["empty", "empty", "up"]
+    assert texts(page, ".outage")[:2] == [
+        "no backend is in use, so clients are refused (577 connections so far on this host)",
+        "no backend is in use, so clients are refused",
+    ]
+
+
+def test_the_filter_finds_a_title_even_of_an_empty_vip(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(3)
+    cluster.give_title(0, "Shop")
+    cluster.give_title(1, "old shop")
+    cluster.vips[1]["backends"].clear()
+    show(page, serve, cluster, scripts=True)
+    page.run(PUT, "#vips input", "shop", "input")
+    assert texts(page, ".vip .name") == ["tcp://198.18.0.2:80", "tcp://198.18.0.1:443"]
+
+
+@pytest.mark.parametrize("scripts", [True, False])
+def test_the_table_tells_failed_backends_from_drained_ones(page: Browser, serve: Serve, scripts: bool) -> None:
+    cluster = PageCluster(5, vips=1, backends=5)
+    first, _, third, fourth, fifth = cluster.vips[0]["backends"]
+    cluster.fail(0, 1)
+    cluster.drain(2, "alice", "new disk")
+    first.update(state="held", failures=34, outcomes={"opened": 31, "failed": 600, "reset": 0, "latency_ms": None})
+    third["weight_set"] = {"weight": 3, "by": "bob", "at": first["since"], "reason": "", "host": "web2"}
+    fourth["checked"] = False
+    fifth["health"] = {"healthy": True, "reason": "", "checked_at": None}
+    show(page, serve, cluster, scripts)
+    assert column(page, "State") == ["failed", "drained", "in", "in", "in"]
+    assert column(page, "Times failed") == ["34", "0", "0", "0", "0"]
+    assert page.run("return document.querySelector('.vip td time').dateTime") == first["since"]
+    assert column(page, "Reason")[1:3] == ["drained by alice on node-1: new disk", "weight 3 set by bob on web2"]
+    assert column(page, "Last check")[2:] == ["by another node", "not checked", "not yet"]
+    assert column(page, "Active here")[1] == "4"  # a drained backend keeps its connections
+    if scripts:
+        assert column(page, "Failed conn.")[0] == "600 of 631"
+
+
+@pytest.mark.parametrize("scripts", [True, False])
+def test_backends_that_are_kept_in_use_are_called_failed(page: Browser, serve: Serve, scripts: bool) -> None:
+    cluster = PageCluster(3, vips=2, backends=4)
+    cluster.fail_open(0)
+    show(page, serve, cluster, scripts)
+    assert column(page, "State") == 2 * ["failed"]
+    assert column(page, "Reason") == 2 * ["it fails its health check; answered 503"]
+    assert page.text("[data-note=vips]") == "2 of 4 backends working"
+
+
+@pytest.mark.parametrize("scripts", [True, False])
+def test_events_mark_only_failures_as_such_and_leave_out_syncs(page: Browser, serve: Serve, scripts: bool) -> None:
+    cluster = PageCluster(3)
+    cluster.events.clear()
+    for reason in ("unhealthy", "drained", "backup", "unchecked"):
+        cluster.say("backend_out", reason)["data"] = {"reason": reason, "held": True}
+    cluster.say("backend_out", "a replica")["data"] = {"reason": "unhealthy", "held": True, "has_other_role": True}
+    cluster.say("drained", "a drain")
+    cluster.say("sync", "a write")
+    show(page, serve, cluster, scripts)
+    page.until_true("document.querySelector('.events li')")
+    assert dict(marks(page, ".events .mark")) == {
+        "unhealthy": "cross",
+        "drained": "pause",
+        "backup": "ring",
+        "unchecked": "ring",
+        "a replica": "ring",
+        "a drain": "pause",
+    }
+    if scripts:
+        page.run(PUT, "#events select", "kernel", "change")
+        assert texts(page, ".events .mark") == ["a write"]
+
+
+def test_small_rates_are_not_rounded_to_zero(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(3, vips=4, backends=4)
+    cluster.steady_rate = 0.42  # which the kernel reports as 0
+    show(page, serve, cluster, scripts=True)
+    assert "this host only" in page.text(".top")
+    seen: set[str] = set()
+
+    def has_rates() -> bool:
+        rates = [*texts(page, ".vip .live:nth-of-type(5) .rate"), *column(page, "Conn/s")]
+        seen.update(rates)
+        return len(rates) == 5 and all(re.fullmatch(r"0\.[2-7]( conn/s)?", rate) for rate in rates)
+
+    page.until("the rates", has_rates)
+    assert not seen & {"0", "0 conn/s"}
+    assert 1 <= float(page.text(".top .rate").removesuffix(" conn/s")) <= 3
+    for place in (".top", ".vip summary"):
+        path = page.run(f"return document.querySelector('{place} .spark .stroke').getAttribute('d')")
+        assert max(float(point.split()[1]) for point in path.split("L")) < 20  # zero is at 22.5
+
+
+def test_rates_begin_anew_after_counters_were_zeroed_or_not_read(page: Browser, serve: Serve) -> None:
+    show(page, serve, PageCluster(1), scripts=True)
+    script = """return import('./web/statistics.js').then(({ Meter }) => {
+        const meter = new Meter();
+        return arguments[0].map(([seconds, total]) => {
+            const service = { service: 's', vip: 'v', backends: [], rates: { connections: 7 }, connections_total: total };
+            Object.assign(service, { in_bytes_total: 0, out_bytes_total: 0 });
+            return meter.byVIP([service], seconds * 1000).get('v').rates.connections;
+        });
+    })"""
+    readings = [(0, 100), (4, 102), (6, 1), (10, 2), (600, 9000), (604, 9000)]
+    assert page.run(script, readings) == [7, 0.5, 7, 0.25, 7, 0]
+
+
+@pytest.mark.parametrize("scripts", [True, False])
+@pytest.mark.parametrize("width", [390, 1280])
+def test_long_addresses_and_titles_are_shown_whole(page: Browser, serve: Serve, scripts: bool, width: int) -> None:
+    cluster = PageCluster(3, vips=2, backends=2)
+    address = "fd12:3456:789a:bcde:f012:3456:789a:bcde"
+    cluster.give_title(0, "the_shop_" * 7)
+    cluster.vips[0]["vip"] = f"tcp://[{address}]:44300"
+    cluster.vips[1]["addresses"].append(address)
+    cluster.vips[1]["backends"][0].update(address=address, name="a-rather-long-name.eu-central.example.org")
+    show(page, serve, cluster, scripts, width=width)
+    page.run("for (const line of document.querySelectorAll('.vip')) line.open = true")
+    page.until_true("document.querySelectorAll('.vip tbody tr').length === 2")
+    cut = """return [...document.querySelectorAll(arguments[0])].filter((cell) => {
+        const range = document.createRange();
+        range.selectNodeContents(cell);
+        return range.getBoundingClientRect().right > Math.min(cell.getBoundingClientRect().right + 1, innerWidth);
+    }).map((cell) => cell.textContent)"""
+    assert page.run(cut, ".who, summary .address, .scripted .vip tbody th") == []
+    assert page.run("return document.documentElement.scrollWidth") <= width
 
 
 def test_hostile_strings_are_rendered_as_text(page: Browser, serve: Serve) -> None:
@@ -272,6 +485,7 @@ def test_hostile_strings_are_rendered_as_text(page: Browser, serve: Serve) -> No
     shown = page.run("return document.body.textContent")
     for text in HOSTILE[:4]:
         assert shown.count(text) >= 3
+    assert texts(page, ".vip .title") == 5 * [HOSTILE[2]]
     assert "a\ufffdgnp.exe\ufffd[31m" in shown
     assert "\u202e" not in shown
     assert "\x1b" not in shown
@@ -330,7 +544,7 @@ def test_the_connection_is_lost_and_nothing_is_missed(page: Browser, serve: Serv
     page.until("live", lambda: page.text(CONNECTION) == "live")
     page.until("down", lambda: "#shape-cross" in states_of_nodes(page).values())
     numbers = page.run("return [...document.querySelectorAll('.events li .mark')].map(m => m.textContent)")
-    assert len(numbers) == len(set(numbers)) == len(cluster.events)
+    assert len(numbers) == len(set(numbers)) == len(cluster.events) - 1  # without the sync
 
 
 def test_the_holder_of_a_floating_address_is_followed(page: Browser, serve: Serve) -> None:
@@ -413,6 +627,14 @@ def test_a_failed_api_request_is_named(page: Browser, serve: Serve) -> None:
     assert "showing its data from" in page.text(CONNECTION)
     server.failing.clear()
     page.until("live", lambda: page.text(CONNECTION) == "live")
+
+
+def test_a_request_that_has_never_been_answered_has_no_time(page: Browser, serve: Serve) -> None:
+    server = serve(PageCluster(5))
+    server.faults = True
+    server.failing.add("/v1/history")
+    page.open(server.url)
+    page.until("it says so", lambda: page.text(CONNECTION) == "no answer: history (503, the table is being read)")
 
 
 def test_a_request_that_hangs_is_admitted_and_does_not_slow_the_next(page: Browser, serve: Serve) -> None:
@@ -551,7 +773,7 @@ def test_filters(page: Browser, serve: Serve) -> None:
     page.run(PUT, "#vips input", "nothing like it", "input")
     assert "No VIP or backend matches." in page.text("#vips")
     page.run(PUT, "#vips input", "", "input")
-    page.run(PUT, "#vips select", "out", "change")
+    page.run(PUT, "#vips select", "failed", "change")
     out = [backend for vip in cluster.vips for backend in vip["backends"] if backend["state"] == "out"]
     assert len(page.run(rows)) == len(out) > 0
     page.run(PUT, "#members input", "node-4", "input")
@@ -571,18 +793,12 @@ def test_a_named_vip_shows_its_addresses_and_standing_by_is_no_warning(page: Bro
     vip = cluster.vips[0]
     vip |= {"vip": "tcp:///web@marathon:443", "addresses": ["198.19.0.7", "fd01:c::7"]}
     for backend, cause in zip(vip["backends"], ("far", "backup", "unhealthy"), strict=False):
-        backend |= {"state": "held", "cause": cause}
-    marks = "return ['drained', 'held'].map(word => document.querySelectorAll(`.vip td .is-${word}`).length)"
-    words = "return [...document.querySelectorAll('.vip td :is(.is-drained, .is-held)')].map(n => n.textContent)"
-    for has_scripts in (False, True):
-        page.scripts(allowed=has_scripts)
-        serve(cluster)
-        page.scripts(allowed=True)
-        if has_scripts:
-            live(page)
+        backend |= {"state": "held", "cause": cause, "failing": cause == "unhealthy"}
+    for scripts in (False, True):
+        show(page, serve, cluster, scripts)
         assert "tcp://198.19.0.7:443, tcp://[fd01:c::7]:443" in page.text("#vips")
-        page.until("the marks", lambda: page.run(marks) == [2, 1])
-        assert page.run(words) == ["quiesced"] * 3
+        assert column(page, "State") == ["idle", "idle", "failed", "in"]
+        assert len(texts(page, ".vip td .is-idle")) == 2
 
 
 def test_a_full_dns_name_is_shown_and_found(page: Browser, serve: Serve) -> None:
@@ -646,7 +862,7 @@ def test_four_hundred_nodes_and_a_thousand_backends(page: Browser, serve: Serve)
     assert page.run("return document.querySelectorAll('#members tbody tr').length") == 50
     name = cluster.names[cluster.ids[399]]
     assert name in page.text("#members")  # who is in trouble is among the first, whatever its name
-    page.run(PUT, "#vips select", "out", "change")  # those few are opened; what is open stays so
+    page.run(PUT, "#vips select", "failed", "change")  # those few are opened; what is open stays so
     out = sum(backend["state"] == "out" for vip in cluster.vips for backend in vip["backends"])
     page.until_true("document.querySelectorAll('#vips tbody tr').length === arguments[0]", out)
     page.run(PUT, "#vips select", "", "change")

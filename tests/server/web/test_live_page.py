@@ -6,6 +6,8 @@ only a quiet machine keeps, so it is told to keep going here. `make demo` checks
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from pyminuteman.testing.network_namespace import why_no_host_ipvs
@@ -75,13 +77,13 @@ def test_the_page_shows_what_the_cluster_does() -> None:
         with demo.paused():  # five
             page.until("a row for each task", lambda: sorted(rows(page)) == NAMES, SECONDS)
             assert sorted(page.run(VIPS)) == ["tcp://10.61.1.1:80", "tcp://198.18.0.1:80"]
-            page.until("rates", lambda: float(page.text(".top .rate").removesuffix(" conn/s")) > 10, SECONDS)
+            page.until("rates", lambda: re.fullmatch(r"\d\d+ conn/s", page.text(".top .rate")), SECONDS)
         with demo.paused():  # n2 is drained
-            shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "quiesced", "new disk")
+            shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "drained", "new disk")
         with demo.paused():  # the task of n1 is dead
-            shows(page, ROWS, "10.61.0.2:8000", "0 of 1", "quiesced", "it fails its health check")
+            shows(page, ROWS, "10.61.0.2:8000", "0 of 1", "failed", "it fails its health check")
         with demo.paused():  # n3 is dead
-            shows(page, ROWS, "10.61.0.4:8000", "0 of 1", "out", "its host is out of reach")
+            shows(page, ROWS, "10.61.0.4:8000", "0 of 1", "failed", "its host is out of reach")
             shows(page, LABELS, "n3, down")
         with demo.paused():  # and back
             shows_value(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))

@@ -15,7 +15,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import convert
 
-from pyminuteman.api import schema
 from pyminuteman.controller.event_log import KINDS
 from pyminuteman.server.assets import load_assets
 from pyminuteman.server.auth import CONTENT_SECURITY_POLICY
@@ -94,7 +93,7 @@ def test_the_first_line_summarises_problems() -> None:
     said = " ".join(read.text[read.text.index("node-3 down") :].split())
     since = day_and_time(cluster.members()["members"][2]["since"])
     assert re.match(f"node-3 down since {since} web.marathon: 3 of 4 backends[ a-z]* api.marathon: ", said)
-    assert "node-4 drained by anna: new disk since " in said
+    assert "node-4 drained by anna on node-1: new disk since " in said
     assert "well" not in read.text
     assert {"#node=node-3", "#vip=tcp://198.18.0.1:443"} <= {element["href"] for element in read.having("a")}
 
@@ -120,7 +119,7 @@ def test_a_backend_that_is_out_for_a_drain_is_no_failure() -> None:
     for reason in ("drained", "unhealthy"):
         cluster.say("backend_out", f"it is {reason}")["data"] = {"reason": reason}
     marks = re.findall(r'mark is-(\w+)">.*?<span>it is (\w+)', rendered(cluster))
-    assert marks == [("out", "unhealthy"), ("drained", "drained")]
+    assert marks == [("failed", "unhealthy"), ("drained", "drained")]
 
 
 def test_a_slow_start_is_shown_beside_the_weight() -> None:
@@ -128,6 +127,12 @@ def test_a_slow_start_is_shown_beside_the_weight() -> None:
     backend = cluster.vips[0]["backends"][0]
     backend["slow_start_percent"] = 30
     assert f"{backend['weight']} (slow start, 30 %)" in Reader(rendered(cluster)).row(f"{backend['address']}:{backend['port']}")
+
+
+def test_a_raised_weight_is_not_shown_as_a_share() -> None:
+    cluster = PageCluster(3)
+    cluster.vips[0]["backends"][0]["effective_weight"] = 3
+    assert "3 (source: 1)" in Reader(rendered(cluster)).row("10.0.0.5:8080")
 
 
 def test_every_member_backend_and_event_is_there() -> None:
@@ -141,10 +146,10 @@ def test_every_member_backend_and_event_is_there() -> None:
             weight = str(backend["weight"])
             check = backend["last_check"]
             assert row[1:] == [
-                backend["node"], backend["state"], day_and_time(backend["since"]), backend["reason"],
-                f"passed {day_and_time(check['at'])}" if check else "",
-                weight if backend["state"] == "in" else f"0 of {weight}", str(backend["connections"]["active"]),
-                str(backend["ejections"]), str(backend["retried"]),
+                backend["node"], "failed" if backend["failing"] else "in", day_and_time(backend["since"]), backend["reason"],
+                f"passed {day_and_time(check['at'])}" if check else "-" if backend["failing"] else "by another node",
+                weight if backend["state"] == "in" else f"0 of {weight}", str(backend["failures"]),
+                str(backend["connections"]["active"]), str(backend["retried"]),
             ]  # fmt: skip
     for member in cluster.members()["members"]:
         row = read.row(member["name"] + (" this node" if member["me"] else ""))
@@ -158,7 +163,7 @@ def test_every_member_backend_and_event_is_there() -> None:
             "",
         ]
     for event in cluster.events:
-        assert event["text"] in read.text
+        assert (event["text"] in read.text) == (event["kind"] != "sync")
     assert f"5 nodes, {len(cluster.topology()['links'])} links" in read.text
     assert "as of 10:31:30 UTC" in read.text
 
@@ -188,8 +193,8 @@ def test_the_page_explains_why_a_backend_is_out() -> None:
         "10.0.0.8:8080": "refused",
         "[fd01::5]:8080": "",
     }
-    assert read.row("10.0.0.7:8080")[-3] == "-"
-    assert "quiesced" in read.row("10.0.0.7:8080")
+    assert read.row("10.0.0.7:8080")[-2] == "-"
+    assert "drained" in read.row("10.0.0.7:8080")
     checks = [read.row(place)[5] for place in ("10.0.0.5:8080", "10.0.0.8:8080", "[fd01::5]:8080")]
     assert checks == ["failed 09:30:00", "failed on node-2", "passed 11-25 09:30:00"]
 
@@ -226,7 +231,7 @@ def test_the_page_lists_problems() -> None:
     ]}  # fmt: skip
     read = Reader(rendered(cluster, status=status, backends=backends))
     for expected in (
-        "the source web is stale", "no backend works, so failing ones stay in use: every backend is unhealthy",
+        "the source web is stale", "no backend works, so clients still go to those that have failed",
         "tcp://198.18.0.9:80, claimed by web on node-2: denied (rule 1)",
         "tcp://198.18.0.8:80, claimed by web on node-2: denied", "two schedulers for 198.18.0.1", "contradict each other: 3",
         "no module ip_vs",
@@ -241,7 +246,7 @@ def test_the_page_lists_problems() -> None:
     assert read.row("blue")[-3:] == ["-", "1.3 ms", "not permitted"]
     assert "Host set-up: 1 of 5 steps failed" in read.text
     assert read.row("green")[1] == "synced"
-    assert read.row("node-2")[-1] == "by anna: new disk"
+    assert read.row("node-2")[-1] == "by anna on node-1: new disk"
 
 
 def test_the_page_of_a_node_that_just_started() -> None:
@@ -268,6 +273,13 @@ def test_long_lists_are_collapsed_and_excess_rows_counted() -> None:
     assert "All 70 members" in many.text
     assert sum(row[0].endswith(":8080") for row in many.rows) == ROWS_MAX
     assert "and 9 more; the API lists them all" in many.text
+
+
+def test_a_vip_in_trouble_gets_its_rows_before_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pyminuteman.server.page.ROWS_MAX", 4)
+    cluster = PageCluster(3)
+    cluster.fail(0, 1)  # the last by name
+    assert [row[2] for row in Reader(rendered(cluster)).rows if row[0].endswith(":8080")] == ["failed", "in", "in", "in"]
 
 
 @pytest.mark.parametrize("hostile", [False, True])
@@ -330,9 +342,10 @@ def test_natural_order() -> None:
 
 
 def test_counts_and_marks() -> None:
-    assert counted(schema.BackendCounts(in_=0, held=0, out=0)) == "no backends"
-    assert counted(schema.BackendCounts(in_=2, held=0, out=1)) == "2 of 3 backends in use"
     cluster = PageCluster(3)
+    cluster.fail(0, 1)
+    assert counted([]) == "no backends"
+    assert counted(cluster.parts()["backends"].vips) == "11 of 12 backends in use"
     vips = [{**vip, "state": "of a kind unknown"} for vip in cluster.backends()["vips"]]
     text = rendered(cluster, backends={**cluster.backends(), "vips": vips})
     assert 'class="mark is-note"' in text
