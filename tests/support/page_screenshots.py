@@ -46,6 +46,12 @@ def _node_down(server: PageServer) -> None:
     server.cluster.drain(3, "anna", "new disk")
 
 
+def _shop_down(server: PageServer) -> None:
+    server.cluster.give_title(0, "shop")
+    server.cluster.fail(1, 1)
+    server.cluster.fail_open(0)
+
+
 def _five_light(page: Browser, server: PageServer) -> None:
     _node_down(server)
     _live(page, server, 1400, 1010)
@@ -53,21 +59,17 @@ def _five_light(page: Browser, server: PageServer) -> None:
 
 def _five_dark(page: Browser, server: PageServer) -> None:
     page.prefer(prefers_color_scheme="dark")
-    server.cluster.give_title(0, "shop")
-    server.cluster.fail(1, 1)
-    server.cluster.fail_open(0)
+    _shop_down(server)
     _live(page, server, 1400, 1010)
 
 
 def _narrow(page: Browser, server: PageServer) -> None:
-    server.cluster.give_title(0, "shop")
-    server.cluster.fail(1, 1)
-    server.cluster.fail_open(0)
+    _shop_down(server)
     _live(page, server, 390, 1000)
 
 
 def _without_scripts(page: Browser, server: PageServer) -> None:
-    _node_down(server)
+    _shop_down(server)
     page.scripts(allowed=False)
     page.open(server.url, 1280, 1200)
     page.scripts(allowed=True)

@@ -97,7 +97,7 @@ def test_the_page_shows_what_the_cluster_does() -> None:
             "n3 is marked down",
             "n3 is suspected",
             "an operator drains it",
-            "tcp://198.18.0.1:80, with",
+            "tcp://198.18.0.1:80 is defined by",
         ]
         assert "host n3 is unreachable" in events
         places = [events.find(text) for text in told]
