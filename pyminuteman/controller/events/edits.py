@@ -39,7 +39,7 @@ class Edit(NamedTuple):
         """The text and the data of its event."""
         sources = sorted({source for source, _ in self.origins})
         hosts = sorted({host for _, host in self.origins if host})
-        origin = f"the source {abbreviate(sources)}" if sources else "its source"
+        origin = f"the source {abbreviate([repr(source) for source in sources])}" if sources else "its source"
         if hosts:
             origin += f" on {abbreviate(hosts)}"
         data: dict[str, Any] = {"vip": str(self.vip), "sources": sources, "hosts": hosts[:_LISTED_MAX]}

@@ -144,16 +144,16 @@ async def test_a_source_that_leaves_no_backend_causes_a_warning(node):
     assert [line.split()[0] for line in await node.edit(claim(*halted))] == ["WARNING"]
     assert await node.edit(claim()) == [
         (
-            f"WARNING vip_changed: {SHOP}: the source files on web1 has removed 10.0.0.1:80, 10.0.0.2:80. "
+            f"WARNING vip_changed: {SHOP}: the source 'files' on web1 has removed 10.0.0.1:80, 10.0.0.2:80. "
             "It has no backend now, and refuses its clients"
         )
     ]
 
 
 async def test_an_edit_names_only_the_host_that_has_made_it(node):
-    start = f"INFO vip_changed: {SHOP}: the source files on"
+    start = f"INFO vip_changed: {SHOP}: the source 'files' on"
     assert await node.edit(claim(A, B), claim(A, B, node="2")) == [
-        f"INFO vip_added: {SHOP} is defined by the source files on web1, web2, with 2 backends: 10.0.0.1:80, 10.0.0.2:80"
+        f"INFO vip_added: {SHOP} is defined by the source 'files' on web1, web2, with 2 backends: 10.0.0.1:80, 10.0.0.2:80"
     ]
     assert await node.edit(claim(A, B), claim(B, C, node="2")) == [f"{start} web2 has added 10.0.0.3:80. It has 3 backends now"]
     assert await node.edit(claim(B, C), claim(B, C, node="2")) == [
@@ -164,7 +164,7 @@ async def test_an_edit_names_only_the_host_that_has_made_it(node):
     assert await node.edit(claim(replace(B, weight=5), C, scheduler="rr")) == [
         f"{start} web1 has changed scheduler, the weight of 10.0.0.2:80 to 5. It has 2 backends now"
     ]
-    assert await node.edit() == [f"INFO vip_removed: {SHOP} was removed from the source files on web1"]
+    assert await node.edit() == [f"INFO vip_removed: {SHOP} was removed from the source 'files' on web1"]
 
 
 @pytest.mark.usefixtures("autojump_clock")
