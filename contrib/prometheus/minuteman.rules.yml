@@ -17,10 +17,10 @@ groups:
   - name: minuteman.vips
     rules:
       - record: minuteman:vip_refuses
-        # An empty VIP may be scaled to zero on purpose, so it counts only if clients ask for it.
+        # An empty VIP may be scaled to zero on purpose, so it counts only if more than a few clients ask for it.
         expr: >-
           minuteman_vip_outage{kind="down"}
-          or minuteman_vip_outage{kind="empty"} and on (service) increase(minuteman_connections_failed_total{backend=""}[5m]) > 0
+          or minuteman_vip_outage{kind="empty"} and on (service) increase(minuteman_connections_failed_total{backend=""}[5m]) > 5
       - record: minuteman:backend_fails
         # A check or a dead host has taken it out, or it has failed often.
         expr: >-
@@ -60,7 +60,7 @@ groups:
         annotations:
           summary: "{{ $labels.service }}{{ with $labels.title }} ({{ . }}){{ end }} has no backend in use"
           description: >-
-            Its source lists no backend that is ready, or all are drained. It would refuse any client, but none has been counted lately.
+            Its source lists no backend that is ready, or all are drained. It refuses any client, but hardly any has come lately.
           runbook: docs/operations.md#minutemanvipempty
       - alert: MinutemanBackendFails
         expr: minuteman:backend_fails unless on (service, backend) minuteman:backend_explained
@@ -88,8 +88,9 @@ groups:
       - alert: MinutemanConnectionsFail
         expr: >-
           max by (service) (minuteman:connections_failed:share_5m > 0.01
-          and sum by (instance, service) (increase(minuteman_connections_failed_total[5m])) > 10)
-          unless on (service) minuteman_backend_failing
+          and sum by (instance, service) (increase(minuteman_connections_failed_total[5m])
+          unless on (service, backend) minuteman_backend_failing) > 10)
+          unless on (service) (minuteman_backend_failing unless on (member) minuteman_member_down)
           unless on (service) max_over_time(ALERTS{alertname="MinutemanVIPDown", alertstate="firing"}[6m])
           unless on (service) max_over_time(ALERTS{alertname="MinutemanFailedOpen", alertstate="firing"}[6m])
         for: 2m
@@ -260,7 +261,7 @@ groups:
           count by (kind) (minuteman_problems{kind=~"clock|clone|conflict|name|routing|settings|unaddressed|unmanaged"})
           or count by (kind) (minuteman_problems{kind="orphaned"} unless on (instance) minuteman_member_down)
           or count by (kind) (minuteman_problems{kind="floating"} unless on () sum by (address) (minuteman_floating_holder) != 1)
-          or count by (instance, kind) (minuteman_problems{kind="check"} unless on (instance) minuteman_member_down)
+          or count by (instance, kind) (minuteman_problems{kind="check"} unless on (instance) minuteman_member_down{state!="drained"})
           or count by (instance, kind) (minuteman_problems{kind!~"clock|clone|conflict|name|routing|settings|unaddressed|unmanaged|orphaned|floating|check",
           kind!~"backends|held_back|sync_failed|foreign|failed_open|isolated|source_.*|host|internal|refused|unreadable|untold|ejected|member"})
         for: 5m

@@ -121,11 +121,17 @@ class EventLog(EventRing):
         self.brief = EventRing(kept)
         self._clock = clock
 
-    def emit(self, kind: str, text: str, data: Mapping[str, Any] | None = None, at: float | None = None) -> Event:
-        """Add an event for both programs and people. ``at`` is in seconds of the epoch; None means now."""
+    def emit(
+        self, kind: str, text: str, data: Mapping[str, Any] | None = None, at: float | None = None, *, is_planned: bool = False
+    ) -> Event:
+        """Add an event for both programs and people. ``at`` is in seconds of the epoch; None means now.
+
+        A planned event is never a warning.
+        """
         event = Event(self.newest + 1, self._clock() if at is None else at, kind, text, dict(data or {}))
         self.add(kind, lambda: (text, event.data), event.time)
-        self.emit_brief(kind, text, event.data, event.time)
+        level = logging.INFO if is_planned else _LEVELS.get(kind, logging.INFO)
+        self.tell(kind, lambda: (text, event.data), event.time, level)
         return event
 
     def emit_unlogged(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
@@ -133,12 +139,8 @@ class EventLog(EventRing):
         for ring in (self, self.brief):
             ring.add(kind, lambda: (text, data), self._clock())
 
-    def emit_brief(self, kind: str, text: str, data: Mapping[str, Any], at: float) -> None:
-        """Add an event for people alone."""
-        self.tell(kind, lambda: (text, data), at, _LEVELS.get(kind, logging.INFO))
-
     def tell(self, kind: str, describe: Describe, at: float, level: int) -> None:
-        """Like :meth:`emit_brief`, but the text is built only if the log has this level, or somebody reads the event."""
+        """Add an event for people alone. Its text is built only if the log has this level, or somebody reads the event."""
         self.brief.add(kind, describe, at)
         if _log.isEnabledFor(level):
             log_line(kind, level, describe()[0])

@@ -42,7 +42,11 @@ class Outage(StrEnum):
 
 def is_failure(exclusion: Exclusion) -> bool:
     """Whether a backend is out although it should take connections."""
-    return exclusion.reason not in _INTENDED and not exclusion.has_other_role
+    return not _is_intended(exclusion) and not exclusion.has_other_role
+
+
+def _is_intended(exclusion: Exclusion) -> bool:
+    return exclusion.reason in _INTENDED or exclusion.is_unwanted
 
 
 def failing(resolution: Resolution) -> dict[BackendKey, Reason]:
@@ -73,6 +77,6 @@ def outage(resolution: Resolution) -> Outage | None:
     if len(resolution.exclusions) < len(resolution.vip.backends):
         return None
     for exclusion in resolution.exclusions:
-        if exclusion.reason not in _INTENDED:  # here even another role is a failure: a database has no primary
+        if not _is_intended(exclusion):  # here even another role is a failure: a database has no primary
             return Outage.DOWN
     return Outage.EMPTY

@@ -2,6 +2,7 @@
 
 import socket
 import struct
+import subprocess
 from contextlib import suppress
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
 from tests.support.sites.three_daemons import Backend
+from tests.support.tools import tool
 
 pytestmark = pytest.mark.kernel
 HOST, OUTSIDE = 0, 1
@@ -16,6 +18,12 @@ HOST, OUTSIDE = 0, 1
 
 def vips(cluster):
     return {vip["addresses"][0]: vip for vip in cluster.ask(HOST, "/v1/backends")["vips"]}
+
+
+def start(cluster, address):
+    cluster.start([HOST])
+    command = cluster.namespaces.command_inside(HOST, [tool("ip"), "address"])
+    cluster.wait_until(lambda: f" {address}/" in subprocess.check_output(command, text=True), "the host has the address")
 
 
 def connect(cluster, node, address, times):
@@ -38,7 +46,7 @@ def test_the_refusals_of_ipvs_are_counted_once_each(tmp_path, engine):
     settings = {"host.masquerade": engine, "ipvs.managed": "11.0.0.0/8,fd01::/16"}
     with DaemonCluster(2, tmp_path, settings=settings, ipv6=True) as cluster:
         cluster.say(HOST, "".join(f'[[vip]]\nlisten = "tcp://{host}:80"\nbackend = []\n' for host in ("11.0.0.1", "[fd01::1]")))
-        cluster.start([HOST])
+        start(cluster, "fd01::1")
         cluster.wait_until(
             lambda: connect(cluster, HOST, "fd01::1", 1) and vips(cluster)["fd01::1"]["refused"], "a first count"
         )
@@ -49,6 +57,10 @@ def test_the_refusals_of_ipvs_are_counted_once_each(tmp_path, engine):
         ]
         assert connect(cluster, HOST, "11.0.0.1", 5) == 5
         cluster.wait_until(lambda: vips(cluster)["11.0.0.1"]["refused"] == 5, "five refusals")
+        before = vips(cluster)["fd01::1"]["refused"]
+        assert connect(cluster, HOST, "fd01::1", 3) + connect(cluster, HOST, "11.0.0.1", 1) == 4
+        cluster.wait_until(lambda: vips(cluster)["11.0.0.1"]["refused"] == 6, "the last refusal")
+        assert vips(cluster)["fd01::1"]["refused"] == before + 3
 
 
 def test_a_backend_that_refuses_counts_and_a_client_that_gives_up_does_not(tmp_path):
@@ -58,7 +70,7 @@ def test_a_backend_that_refuses_counts_and_a_client_that_gives_up_does_not(tmp_p
     with DaemonCluster(2, tmp_path) as cluster:
         server = Backend(cluster, OUTSIDE)
         cluster.say(HOST, f'[[vip]]\nlisten = "tcp://11.0.0.1:80"\nbackend = "{cluster.address(OUTSIDE)}:8001"\n')
-        cluster.start([HOST])
+        start(cluster, "11.0.0.1")
         cluster.wait_until(lambda: not connect(cluster, HOST, "11.0.0.1", 1) and outcomes()["reset"], "a reset is counted")
         assert outcomes()["failed"] == 0
         end_listener(server.listener)

@@ -30,17 +30,19 @@ def why_failing(states: BackendStates, vip: VIPKey, backend: BackendKey, reason:
 
 
 def refusing(states: BackendStates) -> frozenset[BackendKey]:
-    """The endpoints of the failing backends, without those at which this host has found an open port."""
+    """The endpoints of the failing backends at which a check or a probe was refused."""
     found: set[BackendKey] = set()
     table = states.table
     for (vip, key), trouble in states.decision.adjustments.troubles.items():
         if vip is None or vip not in table.vips_with(key):
             continue
-        if (trouble.is_proof or trouble is Trouble.ACCUSED) and not _accepts(states, key):
+        if (trouble.is_proof or trouble is Trouble.ACCUSED) and _refuses(states, vip, key):
             found.update(possible_places(table.backend(vip, key), table.own_addresses))
     return frozenset(found)
 
 
-def _accepts(states: BackendStates, key: BackendKey) -> bool:
+def _refuses(states: BackendStates, vip: VIPKey, key: BackendKey) -> bool:
     probes = states.probes.backends.get(key)
-    return probes is not None and probes.result is Result.PASSED
+    if probes is not None and probes.result in {Result.PASSED, Result.REFUSED}:
+        return probes.result is Result.REFUSED
+    return "refused" in why_failing(states, vip, key, Reason.UNHEALTHY).lower()  # other nodes share only these words

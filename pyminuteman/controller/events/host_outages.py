@@ -32,7 +32,7 @@ class Summary(NamedTuple):
 
     Attributes:
         messages: One for each host whose outage has begun or ended.
-        is_failure: Whether any of those hosts is unreachable without having said so.
+        is_failure: Whether any of those hosts is unreachable without having said so, and was not drained.
         covered: For each VIP, the backends whose own events need no log line.
     """
 
@@ -54,7 +54,7 @@ class HostOutages:
         lost: dict[str, dict[str, set[BackendKey]]] = {}  # by cause, then by host
         back: dict[str, set[BackendKey]] = {host: set() for host in self._hosts if host not in unreachable}
         covered: dict[VIPKey, set[BackendKey]] = {}
-        held = False
+        held, is_failure = False, False
         were, are = differing(before.resolutions, after.resolutions)
         for key in were.keys() - are.keys():
             self._backends.pop(key, None)
@@ -70,6 +70,7 @@ class HostOutages:
                         hosts = lost.setdefault(_CAUSES[exclusion.reason], {})
                         hosts.setdefault(host, set()).add(exclusion.backend)
                         held |= exclusion.held
+                        is_failure |= exclusion.reason in {Reason.SUSPECT, Reason.DOWN} and not exclusion.is_unwanted
                 elif exclusion.reason in _RETURNING and exclusion.backend in old:
                     new.add(exclusion.backend)
             if new:
@@ -88,7 +89,7 @@ class HostOutages:
             ("backend_in", f"host {name} is reachable again: new connections can go to its {count}", {"host": name})
             for name, count in self._by_name(back)
         )
-        return Summary(messages, covered, is_failure=_CAUSES[Reason.DOWN] in lost)
+        return Summary(messages, covered, is_failure)
 
     def _by_name(self, hosts: Mapping[str, set[BackendKey]]) -> Iterator[tuple[str, str]]:
         """Each host's name and its number of backends, in words. A host with several addresses is still one host."""

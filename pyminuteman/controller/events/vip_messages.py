@@ -88,8 +88,14 @@ class _AllFail(NamedTuple):
         data = {"vip": str(failure.vip), "service": str(failure.service), "reason": failure.reason.label}
         if self.title:
             data["title"] = self.title
-        causes = "; ".join(f"{backend}: {words}" if words else str(backend) for backend, words in self.causes)
+        causes = "; ".join(_with_backend(backend, words) for backend, words in self.causes)
         return failure.explain(self.title, causes), data
+
+
+def _with_backend(backend: BackendKey, words: str) -> str:
+    if words.startswith(f"{backend}:"):
+        return words
+    return f"{backend}: {words}" if words else str(backend)
 
 
 class Report(NamedTuple):
@@ -155,6 +161,7 @@ class VIPReports:
         self, was: Mapping[BackendKey, Exclusion], new: Resolution, begun: Mapping[BackendKey, Reason], *, has_worked: bool
     ) -> Iterator[Report]:
         vip, working = new.vip, count_working(new)
+        awaits_primary = not has_worked and _awaits_primary(new)
         for exclusion in new.exclusions:
             backend, known = exclusion.backend, was.get(exclusion.backend)
             was_replica = (
@@ -162,7 +169,7 @@ class VIPReports:
             )  # its check failed before, as intended
             if known is not None and known.reason is exclusion.reason and not was_replica:
                 continue
-            is_warning = backend in begun
+            is_warning = backend in begun and not awaits_primary
             if has_worked and not working:  # even a stop is news if it is that of the last backend
                 is_warning |= exclusion.has_other_role or exclusion.reason in _FROM_THE_SOURCE
             words = self._why(vip.key, backend, exclusion.reason)
@@ -187,6 +194,13 @@ class VIPReports:
             elif was[backend].reason is Reason.UNCHECKED:
                 change = change._replace(how="is new, and now takes connections")
             yield Report("backend_in", vip.key, change.describe, level, change)
+
+
+def _awaits_primary(resolution: Resolution) -> bool:
+    """Whether a failed check may yet turn out to be that of a replica."""
+    if resolution.vip.settings.when_all_fail != "refuse":
+        return False
+    return any(exclusion.reason is Reason.UNCHECKED for exclusion in resolution.exclusions)
 
 
 def vip_events(

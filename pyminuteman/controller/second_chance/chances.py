@@ -18,7 +18,7 @@ worst, a client of another one is then refused a second later.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Mapping
 from math import inf
 from typing import Final, NamedTuple
@@ -37,6 +37,7 @@ from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
 
+_TURNED_AWAY_KEPT: Final = 256
 HOLD_SECONDS: Final = 0.7
 """Less than the second after which a client repeats its SYN."""
 CHANCES_MAX: Final = 3
@@ -94,6 +95,7 @@ class Chances:
         self.dead_services: frozenset[tuple[VIPKey, int]] = frozenset()
         self.counts = dict.fromkeys(COUNTERS, 0)
         self.refusals: dict[VIPKey, Refusals] = {}
+        self._turned_away: deque[Attempt] = deque(maxlen=_TURNED_AWAY_KEPT)
         self.untold: Counter[BackendKey] = Counter()
         self.nudges = Nudges()
         self._states = states
@@ -120,6 +122,9 @@ class Chances:
 
     def turned_away(self, attempt: Attempt, now: float) -> None:
         """Note a connection that IPVS has refused."""
+        if attempt in self._turned_away:  # a client of IPv6 takes only the second error for final
+            return
+        self._turned_away.append(attempt)
         if (key := self.services.get(attempt.server)) is not None:
             self.refusals[key] = Refusals(self.refusals.get(key, NO_REFUSALS).total + 1, now)
 

@@ -197,3 +197,19 @@ async def test_the_events_of_two_states_can_be_had_without_a_node(node):
     ]
     assert [kind for kind, _, _ in vip_events(before, node.state, lambda _change: True)] == ["vip_added"]
     assert [duration_text(seconds) for seconds in (0.44, 59.6, 7500)] == ["0.4 s", "1 min 0 s", "2 h 5 min"]
+
+
+async def test_switching_off_a_drained_host_is_no_failure(node):
+    await node.edit(claim(A, B))
+    await node.change(drained=some(A))
+    lines = await node.change(down=[A], drained=some(A))
+    assert [line.split()[0] for line in lines] == ["INFO"]
+    assert node.failures(A) is None
+
+
+async def test_a_replica_that_is_checked_before_its_primary_causes_no_warning(node):
+    node.table.put(WEB, [claim(A, B, when_all_fail="refuse")])
+    await node.change(troubles=dict.fromkeys([(WEB, A.key), (WEB, B.key)], Trouble.UNCHECKED))
+    (line,) = await node.change(unhealthy=some(A), troubles={(WEB, B.key): Trouble.UNCHECKED})
+    assert line.startswith("INFO backend_out")
+    assert (await node.change(unhealthy=some(A, B)))[0].startswith("WARNING backend_out")

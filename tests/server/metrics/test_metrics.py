@@ -464,6 +464,43 @@ def test_an_outage_and_a_node_that_hears_nobody_raise_their_alerts(tmp_path: Pat
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+FAILED = 'minuteman_connections_failed_total{instance="web1",service="s",backend="%s"}'
+DEAD_HOST = {
+    'minuteman_backend_failing{instance="web1",service="s",backend="b",member="web2",reason="down"}': "1x20",
+    'minuteman_member_down{instance="web1",member="web2",state="down"}': "1x20",
+    'minuteman_connections_opened_total{instance="web1",service="s",backend="a"}': "0+100x20",
+}
+EMPTY = {'minuteman_vip_outage{instance="web1",service="s",kind="empty"}': "1x20"}
+DRAINED_HOST = {'minuteman_member_down{instance="web1",member="web2",state="drained"}': "1x20"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("series", "alerts"),
+    [
+        (DEAD_HOST | {FAILED % "b": "0+100x20"}, ["MembersDown"]),
+        (DEAD_HOST | {FAILED % "a": "0+100x20"}, ["ConnectionsFail", "MembersDown"]),
+        (EMPTY | {FAILED % "": "0x4 1 2x20"}, []),
+        (EMPTY | {FAILED % "": "0+2x20"}, ["VIPDown"]),
+        (DRAINED_HOST | {'minuteman_problems{instance="web1",kind="check"}': "1x20"}, ["Problem"]),
+    ],
+    ids=["a dead host", "and a second fault", "stragglers", "clients", "checks that fail beside a drained host"],
+)
+def test_one_fault_neither_hides_nor_imitates_another(tmp_path, series, alerts):
+    expected = [{"labels": f'{{alertname="Minuteman{name}"}}', "value": 1} for name in alerts]
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": key, "values": values} for key, values in series.items()],
+        "promql_expr_test": [
+            {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "8m", "exp_samples": expected}
+        ],
+    }
+    file = tmp_path / "test.yml"
+    file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "evaluation_interval": "30s", "tests": [test]}))
+    done = subprocess.run([tool("promtool", "prometheus"), "test", "rules", file], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_the_reference_lists_every_metric_with_its_meaning() -> None:
     text = REFERENCE.read_text()
     documented = dict(re.findall(r"(?m)^\| `([a-z_0-9]+)` \| \w+ \| [^|]* \| (.+?) \|$", text))
