@@ -88,7 +88,7 @@ def test_the_pages_for_users_leave_earlier_releases_to_the_changelog() -> None:
 def test_the_table_of_reasons_has_exactly_those_of_the_code() -> None:
     table = (ROOT / "docs/troubleshooting.md").read_text().partition("| Reason | What to do |")[2].partition("\n\n")[0]
     first_column = "".join(re.findall(r"(?m)^\| (.+?) \|", table))
-    assert sorted(re.findall(r"`(.+?)`", first_column)) == sorted(Reason)
+    assert sorted(re.findall(r"`(.+?)`", first_column)) == sorted(map(str, Reason))
 
 
 def test_pages_name_the_packages_of_this_version() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 
 import pytest
@@ -22,7 +21,7 @@ pytestmark = pytest.mark.trio
 def host_dies(events: EventLog) -> None:
     for _ in range(3):
         events.add("backend_out", lambda: ("about one backend", {}), WALL)
-    events.tell("backend_out", lambda: ("about the host", {}), WALL, logging.INFO)
+    events.emit_brief("backend_out", "about the host", {}, WALL)
     events.emit("sync", "about the kernel")
 
 
