@@ -14,6 +14,8 @@ from tests.support.tools import tool
 
 pytestmark = pytest.mark.kernel
 HOST, OUTSIDE = 0, 1
+READINGS_SECONDS = 120
+"""The list of connections is read every 20 s."""
 
 
 def vips(cluster):
@@ -71,7 +73,11 @@ def test_a_backend_that_refuses_counts_and_a_client_that_gives_up_does_not(tmp_p
         server = Backend(cluster, OUTSIDE)
         cluster.say(HOST, f'[[vip]]\nlisten = "tcp://11.0.0.1:80"\nbackend = "{cluster.address(OUTSIDE)}:8001"\n')
         start(cluster, "11.0.0.1")
-        cluster.wait_until(lambda: not connect(cluster, HOST, "11.0.0.1", 1) and outcomes()["reset"], "a reset is counted")
+        cluster.wait_until(
+            lambda: not connect(cluster, HOST, "11.0.0.1", 1) and outcomes()["reset"], "a reset is counted", READINGS_SECONDS
+        )
         assert outcomes()["failed"] == 0
         end_listener(server.listener)
-        cluster.wait_until(lambda: connect(cluster, HOST, "11.0.0.1", 1) and outcomes()["failed"] > 3, "failures are counted")
+        cluster.wait_until(
+            lambda: connect(cluster, HOST, "11.0.0.1", 1) and outcomes()["failed"] > 3, "failures are counted", READINGS_SECONDS
+        )
