@@ -164,9 +164,10 @@ class AsyncDaemonClient:
         backend: str | Backend = "",
         vip: str | VIP | None = None,
         timeout_seconds: float = _WAIT_SECONDS,
+        cut: bool = False,
     ) -> None:
         """Wait until a drain has finished, as :meth:`pyminuteman.node.Node.wait_drained` does, or raise ``NotDrained``."""
-        await self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, anyio.current_time))
+        await self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, anyio.current_time, cut=cut))
 
     async def drain(
         self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""

@@ -95,11 +95,12 @@ class DaemonClient:
         backend: str | Backend = "",
         vip: str | VIP | None = None,
         timeout_seconds: float = _WAIT_SECONDS,
+        cut: bool = False,
     ) -> None:
         """Wait until a drain has finished, as :meth:`pyminuteman.node.Node.wait_drained` does, or raise ``NotDrained``."""
         from pyminuteman.api import verbs  # noqa: PLC0415
 
-        self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, now))
+        self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, now, cut=cut))
 
     def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
         """Take a node, or a backend, out of service on all hosts, as :meth:`pyminuteman.node.Node.drain` does."""

@@ -13,6 +13,7 @@ from pyminuteman.api import schema
 from pyminuteman.api.client_errors import DaemonError, DaemonRefused, may_pass, refused, too_old
 from pyminuteman.api.own_source import OwnSource
 from pyminuteman.api.waiting import (
+    CUT_SECONDS,
     POLL_SECONDS,
     NotBalanced,
     NotDrained,
@@ -96,9 +97,15 @@ def wait_ready(backend: str | Backend, vip: str | VIP | None, seconds: float, no
         raise not_ready(backend_text(backend), seconds, last.obstacle)
 
 
-def wait_drained(named: dict[str, str], seconds: float, now: Clock) -> Steps[None]:
-    """Wait until a drain has finished."""
+def wait_drained(named: dict[str, str], seconds: float, now: Clock, *, cut: bool = False) -> Steps[None]:
+    """Wait until a drain has finished. With ``cut``, end the connections that are left when the time is up."""
     last = yield from _wait({"until": "drained", **named}, seconds, now)
+    if cut and not last.over:
+        try:
+            yield Call("POST", "/v1/drain", schema.Done, {**named, "cut": True})
+        except DaemonRefused as error:  # a node is too old, perhaps this one
+            raise not_drained(named.get("node") or named["backend"], seconds, f"{last.obstacle}. {error}") from None
+        last = yield from _wait({"until": "drained", **named}, CUT_SECONDS, now)
     if not last.over:
         raise not_drained(named.get("node") or named["backend"], seconds, last.obstacle)
 

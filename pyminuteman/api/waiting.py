@@ -12,6 +12,8 @@ from pyminuteman.api.schema import Problem
 from pyminuteman.errors import MinutemanError
 from pyminuteman.vips.model import VIP, Backend
 
+CUT_SECONDS: Final = 20.0
+"""How long all nodes get to cut the connections of a drain, and to report that."""
 POLL_SECONDS: Final = 0.2
 _SHOWN_MAX: Final = 10
 

@@ -11,6 +11,7 @@ import trio
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.operators import drain_reports
+from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.kv.errors import StoreError
 from pyminuteman.kv.operations import Assign, Remove
 from pyminuteman.kv.store import Store
@@ -18,6 +19,7 @@ from pyminuteman.kv.store import Store
 _POLL_MIN_SECONDS: Final = 1.0
 _POLL_MAX_SECONDS: Final = 30.0
 """Each poll reads the whole table, and operators mostly wait on recent drains."""
+_POLL_CUT_SECONDS: Final = 0.25
 _READING_SHARE: Final = 0.2
 """A long list of connections is slow to read, and gets at most this share of the time."""
 
@@ -50,6 +52,9 @@ class DrainWatch:
         self._clock = clock
         self._changed = changed
         self._wake = trio.Event()
+        self._uncut_at: dict[OverrideTarget, float] = {}
+        """For each drain that cuts, the last time at which it was not known to."""
+        self._looked_at = -inf
 
     def wake(self) -> None:
         """Note that the drains have changed, or what they cover."""
@@ -65,6 +70,12 @@ class DrainWatch:
             with trio.move_on_after(max(seconds, (trio.current_time() - began) / _READING_SHARE)):
                 await self._wake.wait()
 
+    def _count_cut(self, target: OverrideTarget) -> int:
+        if target not in self._uncut_at:
+            return 0
+        tallies = [tally for reconciler in self._reconcilers.values() for tally in reconciler.cut_since(self._uncut_at[target])]
+        return self._controller.count_cut(target, [(tally.service, tally.backend, tally.connections) for tally in tallies])
+
     async def _report(self) -> float:
         """Update the reports, and return the seconds until the next poll."""
         now = self._clock()
@@ -73,6 +84,8 @@ class DrainWatch:
             for target, drain in self._controller.overrides.drains.items()
             if now - drain.at < drain_reports.REPORTED_SECONDS
         }
+        looked_before, self._looked_at = self._looked_at, trio.current_time()
+        self._uncut_at = {target: self._uncut_at.get(target, looked_before) for target, drain in drains.items() if drain.cuts}
         tables = []
         for reconciler in tuple(self._reconcilers.values()) if drains else ():
             tables.append(await reconciler.statistics_for_drains())
@@ -80,7 +93,7 @@ class DrainWatch:
                 return _POLL_MIN_SECONDS  # the statistics are unavailable
         left = {target for target in drains if self._controller.has_connections(target, tables)}
         reports = {
-            drain_reports.report_key(target): drain_reports.report(drain, connected=target in left)
+            drain_reports.report_key(target): drain_reports.report(drain, connected=target in left, cut=self._count_cut(target))
             for target, drain in drains.items()
         }
         if reports != self._controller.drain_reports:
@@ -88,5 +101,7 @@ class DrainWatch:
             self._changed()
         if not left:
             return inf
+        if any(drains[target].cuts for target in left):
+            return _POLL_CUT_SECONDS
         age = now - max(drains[target].at for target in left)
         return min(_POLL_MAX_SECONDS, max(_POLL_MIN_SECONDS, age / 10))

@@ -47,6 +47,9 @@ class NodeOperations(Protocol):
         A node's floating addresses move if another node can take them, which cuts the connections of outside clients.
         """
 
+    async def cut(self, target: OverrideTarget, *, by: str, reason: str) -> None:
+        """Drain a node or backend, and end the connections that it has left."""
+
     async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
         """Undo a drain."""
 

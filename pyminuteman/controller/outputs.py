@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from pyminuteman.controller.backends.checks.reboots import BOOT
 from pyminuteman.controller.backends.evidence import shared_results
 from pyminuteman.controller.claims import absences, delegation, edits, entries, kept_addresses, yielding
 from pyminuteman.controller.claims.own import ClaimEntries
@@ -21,6 +22,7 @@ PUBLISHED: Final = (
     *shared_results.PREFIXES,
     *absences.PREFIXES,
     kept_addresses.PREFIX,
+    BOOT,
     delegation.PREFIX,
     *yielding.PREFIXES,
     edits.PREFIX,

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyminuteman._system.state_files import newest, read_state, write_state
-from pyminuteman.host.boot import boot_id
+from pyminuteman.host.boot import boot_id_if_known
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import keep_owner, name_of
 from pyminuteman.host.findings import Finding, Severity
@@ -64,7 +64,7 @@ class Journal:
         self.path = None if directory is None else Path(directory) / FILE_NAME
         self.problem = ""
         self._lock = threading.Lock()
-        self._boot = _boot_id_if_known()
+        self._boot = boot_id_if_known()
         self._changes = self._read(looking=looking)
 
     def remember(self, namespace: str, step: str, before: Mapping[str, str]) -> None:
@@ -195,10 +195,3 @@ def check_journal(directory: Path) -> Finding:
         )
         return Finding(identity, Severity.INFO, what, _WHY, "remove it when it is no longer needed")
     return Finding(identity, Severity.OK, "set-up changes can be undone", _WHY)
-
-
-def _boot_id_if_known() -> str:
-    try:
-        return boot_id()
-    except OSError:
-        return ""

@@ -22,11 +22,14 @@ _SUBHEADER: Final = Struct(">BBH")
 
 _CT_NEW, _CT_GET, _CT_DELETE, _CT_GET_STATS = 0, 1, 2, 5
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE, _FILTER, _STATUS_MASK = 1, 2, 3, 12, 18, 25, 26
-_PROTOCOL_INFO, _TIMEOUT = 4, 7
+_PROTOCOL_INFO, _SOURCE_TRANSLATION, _TIMEOUT = 4, 6, 7
 _TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
 _TCP: Final = 6
 _ASSURED: Final = 1 << 2
 _SEEN_REPLY: Final = 1 << 1
+_CONFIRMED, _FIXED_TIMEOUT = 1 << 3, 1 << 10
+_CREATE_NEW: Final = 0x400 | 0x200
+"""NLM_F_CREATE and NLM_F_EXCL."""
 _SOURCE_NAT, _DESTINATION_NAT = 1 << 4, 1 << 5
 """IPS_SRC_NAT and IPS_DST_NAT. A rule sets them only if it changes something (nf_nat_setup_info), and IPVS never does."""
 _TCP_STATE, _TCP_CLIENT_FLAGS = 1, 4
@@ -54,6 +57,7 @@ class Flow(NamedTuple):
         server: Where replies come from: the backend, once IPVS has chosen one, and otherwise ``target``.
         identity: The attributes that name exactly this entry to the kernel.
         is_masqueraded: Whether a rule has changed its source, and none its destination.
+        seen_as: Where replies go to: the client, unless a rule has changed the source.
     """
 
     protocol: int
@@ -63,6 +67,7 @@ class Flow(NamedTuple):
     has_reply: bool = False
     identity: bytes = b""
     is_masqueraded: bool = False
+    seen_as: RawEndpoint | None = None
 
 
 class TCPState(IntEnum):
@@ -102,14 +107,14 @@ def attributes_of_message(payload: bytes) -> dict[int, bytes]:
 def flow_of(entry: dict[int, bytes]) -> Flow | None:
     """Decode a conntrack entry; None if it is incomplete, or its protocol has no ports."""
     try:
-        (protocol, client, target), (_, server, _) = _tuple(entry[_ORIGINAL]), _tuple(entry[_REPLY])
+        (protocol, client, target), (_, server, seen_as) = _tuple(entry[_ORIGINAL]), _tuple(entry[_REPLY])
     except KeyError:
         return None
     status = int.from_bytes(entry.get(_STATUS, b""))
     identity = attribute(_ORIGINAL | NESTED, entry[_ORIGINAL])
     identity += b"".join(attribute(kind, entry[kind]) for kind in (_ID, _ZONE) if kind in entry)
     is_masqueraded = status & (_SOURCE_NAT | _DESTINATION_NAT) == _SOURCE_NAT
-    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity, is_masqueraded)
+    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity, is_masqueraded, seen_as)
 
 
 def _tuple(data: bytes) -> tuple[int, RawEndpoint, RawEndpoint]:
@@ -191,13 +196,31 @@ def get_flow(flow: Flow) -> bytes:
 
 def get_connection(client: RawEndpoint, target: RawEndpoint) -> bytes:
     """Encode a request for the entry of a TCP connection."""
-    source, source_port, destination, destination_port = pack_ends(client, target)
-    family = address_family(target[0])
-    first = 1 if family == IPV4 else 3
+    return request(
+        CONNTRACK | _CT_GET, _tcp_tuple(_ORIGINAL, client, target), flags=ACKNOWLEDGE, family=address_family(target[0])
+    )
+
+
+def add_translation(client: RawEndpoint, server: RawEndpoint, seen_as: RawEndpoint, seconds: int) -> bytes:
+    """Encode a request for an entry that changes the source of a TCP connection, and ends after this time whatever happens.
+
+    The kernel answers EEXIST if either direction has an entry already (ctnetlink_create_conntrack).
+    """
+    family, address = parse_address(seen_as[0])
+    lowest_address = 1 if family == IPV4 else 4  # CTA_NAT_V4_MINIP or CTA_NAT_V6_MINIP. The highest is then the same.
+    ports = attribute(3 | NESTED, attribute(1, seen_as[1].to_bytes(2)))  # CTA_NAT_PROTO, likewise
+    body = _tcp_tuple(_ORIGINAL, client, server) + _tcp_tuple(_REPLY, server, client)
+    body += attribute(_SOURCE_TRANSLATION | NESTED, attribute(lowest_address, address) + ports)
+    body += attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, (_CONFIRMED | _FIXED_TIMEOUT).to_bytes(4))
+    return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=family)
+
+
+def _tcp_tuple(direction: int, sender: RawEndpoint, receiver: RawEndpoint) -> bytes:
+    source, source_port, destination, destination_port = pack_ends(sender, receiver)
+    first = 1 if address_family(sender[0]) == IPV4 else 3
     addresses = attribute(first, source) + attribute(first + 1, destination)
     ports = attribute(1, bytes((_TCP,))) + attribute(2, source_port) + attribute(3, destination_port)
-    parts = attribute(_TUPLE_IP | NESTED, addresses) + attribute(_TUPLE_PROTOCOL | NESTED, ports)
-    return request(CONNTRACK | _CT_GET, attribute(_ORIGINAL | NESTED, parts), flags=ACKNOWLEDGE, family=family)
+    return attribute(direction | NESTED, attribute(_TUPLE_IP | NESTED, addresses) + attribute(_TUPLE_PROTOCOL | NESTED, ports))
 
 
 def set_timeout(flow: Flow, seconds: int) -> bytes:

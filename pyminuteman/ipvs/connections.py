@@ -7,7 +7,7 @@ engine's two at the end (ip_vs_conn_seq_show in net/netfilter/ipvs/ip_vs_conn.c)
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from pyminuteman.addresses import canonical_address, format_address, format_endpoint
@@ -40,6 +40,8 @@ class Connection:
     engine: str = ""
     """Persistence engine, for its templates."""
     engine_data: str = ""
+    seen_as: tuple[str, int] | None = field(default=None, compare=False, repr=False, kw_only=True)
+    """Internal. The client's address and port as the server sees them. Only conntrack knows that."""
 
     @property
     def has_ended(self) -> bool:

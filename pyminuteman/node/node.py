@@ -17,7 +17,7 @@ from pyminuteman._util.portal.handles import Handle, defers_ctrl_c
 from pyminuteman._util.portal.proxies import Proxy, blocking, streaming
 from pyminuteman._util.portal.proxies import Stream as Stream
 from pyminuteman.api import schema
-from pyminuteman.api.waiting import backend_text, not_drained, not_in_kernel, not_ready, vip_text
+from pyminuteman.api.waiting import CUT_SECONDS, backend_text, not_drained, not_in_kernel, not_ready, vip_text
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.node_api import NodeAPI
@@ -238,16 +238,27 @@ class Node(Handle):
         backend: str | Backend = "",
         vip: str | VIP | None = None,
         timeout_seconds: float = _WAIT_SECONDS,
+        cut: bool = False,
     ) -> None:
         """Wait until every live node has applied a drain, and has no connections to its target. Name it as in :meth:`drain`.
 
+        With ``cut``, all nodes end the connections that are left when the time is up, at both ends. The target stays drained.
+
         Raises:
-            NotDrained: The time ran out, and the message names the nodes that have not finished. Or the target is not drained,
-                or has been removed from its VIPs.
+            NotDrained: The time ran out, and the message names the nodes that have not finished, or cannot cut. Or the target
+                is not drained, or has been removed from its VIPs.
             NoSuchThing: There is no such node, backend or VIP.
         """
         node, text, vip = _named(node, backend, vip)
-        obstacle = await self._until(partial(self._waits.why_not_drained, node, text, vip), timeout_seconds)
+        why_not = partial(self._waits.why_not_drained, node, text, vip)
+        obstacle = await self._until(why_not, timeout_seconds)
+        if cut and obstacle is not None:
+            try:
+                await self._commands.cut(await self._target(node, text, vip or None), by=await _user(), reason="")
+            except NotNow as error:
+                raise not_drained(node or text, timeout_seconds, f"{obstacle}. {error}") from None
+            await self._applied()
+            obstacle = await self._until(why_not, CUT_SECONDS)
         if obstacle is not None:
             raise not_drained(node or text, timeout_seconds, obstacle)
 

@@ -39,6 +39,21 @@ class BackendDrainRequest(Struct, forbid_unknown_fields=True):
     reason: GivenReason = ""
 
 
+GivenCut = Annotated[bool, schema.described("Whether to end the connections that it has, on all nodes and at both ends.")]
+
+
+class NodeCutRequest(NodeDrainRequest, forbid_unknown_fields=True):
+    """All backends of a node."""
+
+    cut: GivenCut = False
+
+
+class BackendCutRequest(BackendDrainRequest, forbid_unknown_fields=True):
+    """One backend."""
+
+    cut: GivenCut = False
+
+
 class WeightRequest(Struct, forbid_unknown_fields=True, kw_only=True):
     """The weight of a backend."""
 
@@ -113,8 +128,10 @@ _DOCUMENT: Final[Plain] = {
 
 def _schemas() -> Plain:
     """The schemas from msgspec, with all response fields required and unnamed schemas inlined."""
-    listed = (list[LegacyVIP], NodeDrainRequest, BackendDrainRequest)
-    (*_, legacy, node, backend), components = msgspec.json.schema_components([*_NAMED, *listed], ref_template="{name}")
+    listed = (list[LegacyVIP], NodeDrainRequest, BackendDrainRequest, NodeCutRequest, BackendCutRequest)
+    (*_, legacy, node, backend, node_cut, backend_cut), components = msgspec.json.schema_components(
+        [*_NAMED, *listed], ref_template="{name}"
+    )
     names = [item.__name__ for item in _NAMED]
     for name in components.keys() & vars(schema).keys():
         # msgspec lists a dataclass's fields with defaults last, but responses have them in the order of their definition.
@@ -137,7 +154,8 @@ def _schemas() -> Plain:
     return {
         **{name: convert(components[name]) for name in names},
         "LegacyVIPs": convert(legacy),
-        "DrainRequest": {"oneOf": [convert(node), convert(backend)]},
+        "DrainRequest": {"oneOf": [convert(node_cut), convert(backend_cut)]},
+        "UndrainRequest": {"oneOf": [convert(node), convert(backend)]},
         "Document": _DOCUMENT,
         "OpenAPI": {"type": "object", "required": ["openapi", "paths"]},
     }
@@ -334,7 +352,7 @@ def document() -> Plain:
             "/v1/config": _get("config", "The configuration, without secrets", "Config"),
             "/v1/openapi.json": _get("openapi", "This document", "OpenAPI"),
             "/v1/drain": _post("drain", "Take a node or a backend out of service, on all nodes", "DrainRequest"),
-            "/v1/undrain": _post("undrain", "Undo a drain", "DrainRequest"),
+            "/v1/undrain": _post("undrain", "Undo a drain", "UndrainRequest"),
             "/v1/wait": _post("wait", "Ask whether a wait of a deploy is over", "WaitRequest", "Waited"),
             "/v1/weight": _post("weight", "Set a backend's weight, or restore the weight from its source", "WeightRequest"),
             "/v1/forget": _post("forget", "Forget a dead member and its claims, on all nodes", "ForgetRequest"),

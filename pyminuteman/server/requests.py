@@ -38,6 +38,7 @@ class MarkRequest:
 
     target: OverrideTarget
     reason: str
+    cut: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,17 +101,18 @@ def _reason(row: Mapping[str, Any]) -> str:
         raise _bad(str(error)) from None
 
 
-async def read_mark(request: Request, observation: Observation) -> MarkRequest:
+async def read_mark(request: Request, observation: Observation, *, may_cut: bool = False) -> MarkRequest:
     """Parse the body of ``/v1/drain`` or ``/v1/undrain``."""
-    row = await _row(request, {"node", "backend", "vip", "reason"})
+    row = await _row(request, {"node", "backend", "vip", "reason", *(["cut"] if may_cut else [])})
+    cut = _checked(lambda: get(row, "cut", (), bool, default=False))
     node = _checked(lambda: get(row, "node", (), str, ""))
     if bool(node) == bool(row.get("backend")):
         raise _bad("set either node or backend", 'for example {"node": "web1"} or {"backend": "10.0.0.5:8080"}')
     if not node:
-        return MarkRequest(_target(row, observation), _reason(row))
+        return MarkRequest(_target(row, observation), _reason(row), cut)
     if row.get("vip") is not None:
         raise _bad("vip goes with backend, not with node")
-    return MarkRequest(_node(node, observation), _reason(row))
+    return MarkRequest(_node(node, observation), _reason(row), cut)
 
 
 async def read_weight(request: Request, observation: Observation) -> WeightRequest:

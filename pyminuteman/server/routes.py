@@ -141,8 +141,9 @@ class Routes:
 
     async def _drain(self, request: Request) -> Response:
         async with _in_order(request, self._marking):
-            change, who = await read_mark(request, await self._node.observe()), await _caller(request)
-        await self._apply(self._node.commands.drain(change.target, by=who, reason=change.reason))
+            change, who = await read_mark(request, await self._node.observe(), may_cut=True), await _caller(request)
+        order = self._node.commands.cut if change.cut else self._node.commands.drain
+        await self._apply(order(change.target, by=who, reason=change.reason))
         await self._catch_up()
         return _done(schema.Done())
 

@@ -197,6 +197,8 @@ def read_document(document: object, require_files: Callable[[HealthCheck], None]
 def _doubts(row: Mapping[str, Any], vips: Sequence[VIP], named: Mapping[VIPKey, Sequence[NamedBackend]]) -> Iterator[str]:
     """The warnings about one entry, which has given these VIPs."""
     yield from doubts.ports_without_brackets(backend_rows.listed(row))
+    if vips and all(vip.key.protocol is Protocol.UDP and vip.settings.drain_seconds for vip in vips):
+        yield "drain has no effect on a UDP VIP. The flows of a removed backend move to the others at once"
     listening = {vip.key.port for vip in vips}
     for vip in vips:
         backends = (*vip.backends, *(backend.template for backend in named.get(vip.key, ())))

@@ -222,6 +222,7 @@ def drains_view(observation: Observation) -> schema.Drains:
                 connected=sorted(map(names, progress.connected)),
                 unknown=sorted(map(names, progress.unknown)),
                 host=progress.drain.host,
+                cut=progress.cut if progress.drain.cuts else None,
             )
         )
     return schema.Drains(drains=drains, unmatched=_unmatched(observation))

@@ -75,6 +75,8 @@ class DesiredState:
     """Internal. Those of the host ports that are to refuse new clients."""
     own_addresses: frozenset[str] = field(default=frozenset(), compare=False)
     """Internal. This host's, which say whose containers it reaches directly."""
+    are_ports_cut: bool = False
+    """Internal. Whether the drained ports lose their connections."""
 
     def without_held(self) -> DesiredState:
         """Internal. The state that the sources ask for."""

@@ -59,7 +59,8 @@ def test_show_lists_vips_with_their_backends(vips: Vips) -> None:
         "udp://[fd00::1]:53  wlc masquerade drain 9 s",
         "  (no backends)",
     ]
-    assert shown.stderr == ""
+    (warning,) = shown.stderr.splitlines()
+    assert "drain has no effect on a UDP VIP" in warning
 
 
 @pytest.mark.parametrize("form", ["table", "json", "ipvsadm"])

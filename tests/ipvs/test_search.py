@@ -54,7 +54,17 @@ def test_a_destination_takes_no_new_connections_before_its_own_are_searched():
     host.connections = [line(1), line(2, "SYN_RECV")]
     assert (host.converge(STAYS), host.cut) == ([1, 0], [])
     host.connections = [line(1), line(2), line(3)]
+    host.converge(STAYS)
     assert (host.converge(STAYS), host.cut) == ([1], [1, 2, 3])
+
+
+def test_conntrack_is_asked_although_the_list_is_short():
+    """The list skips entries when others expire while it is read."""
+    host = BusyHost(answer("ESTABLISHED", "ESTABLISHED", active=2), others=0)
+    host.connections = [line(2)]
+    for _ in range(3):
+        host.converge(STAYS)
+    assert host.cut == [1, 2]
 
 
 def test_new_connections_move_while_the_search_goes_on():

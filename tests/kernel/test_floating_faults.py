@@ -170,6 +170,20 @@ def test_a_drained_holder_hands_over_and_serves_late_clients(lan: Lan, holder: i
             assert is_served_through(lan, holder)
 
 
+def test_a_drained_holder_resets_the_outside_clients_and_keeps_its_own(lan: Lan, holder: int) -> None:
+    with ExitStack() as stack, DaemonClient(lan.cluster.socket(holder), timeout_seconds=PATIENCE_SECONDS) as api:
+        *outside, own = (stack.enter_context(lan.connect(client)) for client in ("near", "far", holder))
+        for client in (*outside, own):
+            assert client.recv(100)
+        with lan.drained(holder):
+            for client in outside:
+                with pytest.raises(ConnectionResetError):
+                    client.recv(100)
+            own.sendall(b"still here")
+            assert own.recv(100) == b"still here"
+            api.wait_drained(node=f"n{holder}")  # it has no backend
+
+
 def test_a_holder_that_leaves_hands_over_first(lan: Lan, holder: int) -> None:
     lan.stop(holder, signal.SIGUSR2)
     try:

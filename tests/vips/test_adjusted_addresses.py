@@ -36,6 +36,7 @@ def some_adjustments(dice):
         "troubles": {target(): dice.choice(list(Trouble))},
         "departed": {dice.choice(HOSTS): Reason.LEFT},
     }
+    samples |= {"cut": samples["drained"], "cut_agents": samples["drained_agents"]}
     return Adjustments(**{field.name: samples[field.name] for field in fields(Adjustments) if dice.random() < 0.3})
 
 

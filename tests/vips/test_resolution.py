@@ -14,6 +14,7 @@ from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import Persistence, Protocol, ServiceKey
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.allocation import AddressRange
+from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, Reason, Resolution, resolve
 
@@ -364,9 +365,32 @@ def test_without_a_good_backend_the_least_bad_are_used() -> None:
 
 @pytest.mark.parametrize("protocol", [Protocol.UDP, Protocol.SCTP])
 def test_a_backend_without_tcp_is_removed_when_it_is_out_but_not_while_its_host_is_only_suspected(protocol: Protocol) -> None:
-    drained = Adjustments(drained=frozenset({(None, A.key)}))
-    resolution = resolved(A, B, C, key=VIPKey(protocol, "11.0.0.1", 53), adjustments=drained, reach={B.agent: Reach.SUSPECT})
+    failed = Adjustments(unhealthy=frozenset({(None, A.key)}))
+    resolution = resolved(A, B, C, key=VIPKey(protocol, "11.0.0.1", 53), adjustments=failed, reach={B.agent: Reach.SUSPECT})
     assert weights(resolution) == {"10.0.0.2:8080": 0, "10.0.0.3:8080": 1}
+
+
+@pytest.mark.parametrize(
+    ("protocol", "more", "stays"),
+    [
+        (Protocol.UDP, "", False),
+        (Protocol.SCTP, "", True),
+        (Protocol.SCTP, "unhealthy", False),
+        (Protocol.SCTP, "cut", False),
+        (Protocol.TCP, "unhealthy", True),
+        (Protocol.TCP, "cut", False),
+    ],
+)
+def test_which_drained_backends_keep_their_connections(protocol, more, stays):
+    adjustments = Adjustments(**dict.fromkeys(filter(None, ["drained", more]), frozenset({(None, A.key)})))
+    resolution = resolved(A, B, key=VIPKey(protocol, "11.0.0.1", 53), adjustments=adjustments)
+    assert weights(resolution).get("10.0.0.1:8080") == (0 if stays else None)
+
+
+@pytest.mark.parametrize(("trouble", "stays"), [(Trouble.DOWN, False), (Trouble.EJECTED, True)])
+def test_a_drained_backend_loses_its_connections_only_if_its_host_is_dead(trouble, stays):
+    adjustments = Adjustments(drained=frozenset({(None, A.key)}), troubles={(None, A.key): trouble})
+    assert ("10.0.0.1:8080" in weights(resolved(A, B, adjustments=adjustments))) is stays
 
 
 def test_a_udp_backend_keeps_its_flows_if_they_have_nowhere_else_to_go() -> None:

@@ -6,8 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.evidence.comparison import Lag
-from pyminuteman.controller.backends.evidence.shared_results import Nodes, Pair, VIPVerdict
+from pyminuteman.controller.backends.evidence.shared_results import Nodes, Pair, Said, VIPVerdict
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.monitor import Health
 from pyminuteman.vips.choice import Trouble
@@ -39,6 +40,8 @@ class ClusterNews:
     hosts: Mapping[str, HostNews] = field(default_factory=dict)  # what the membership says, by address
     nodes: Nodes = field(default_factory=Nodes)  # who may publish the results of checks
     operator: Adjustments = field(default_factory=Adjustments)  # drains and weights
+    boots: Said = field(default_factory=dict)  # the entries that say in which boot each host is
+    epochs: Mapping[NodeId, int] = field(default_factory=dict)  # those of the live members
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -120,6 +120,8 @@ def _override_event(
     because = f": {record.override.reason}" if record.override.reason else ""
     if not of_weight:
         kind, what = ("undrained", "is put back") if record.undone else ("drained", "is drained")
+        if record.override.cuts:
+            what, data["cut"] = "is drained, and its connections are cut,", True
         return kind, f"{name} {what}{by}{because}", data
     what = "has its source's weight again" if record.undone else f"is given weight {record.weight}"
     return "weight", f"{name} {what}{by}{because}", {**data, "weight": record.weight}

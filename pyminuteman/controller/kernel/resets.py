@@ -1,31 +1,26 @@
-"""Resets the connections of backends that were removed, so that a client which is waiting for an answer does not hang.
+"""Resets the connections of backends that were removed, at both ends (:mod:`pyminuteman.host.knocks`).
 
-IPVS only forgets them. A reset needs the client's sequence number, but TCP can find that out by itself (RFC 9293, 3.5.1): we
-send a SYN from the VIP's endpoint to the client's. The client answers with an acknowledgement (RFC 5961, 4.2), which meets no
-connection here, and so this host's kernel sends the reset. A connection that IPVS still has passes it on, and is not harmed.
+IPVS only forgets them. A client that is waiting for an answer would hang, and a server would keep the session.
 """
 
 from __future__ import annotations
 
-import socket
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from errno import EACCES
-from functools import cache, partial
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 import trio
 
-from pyminuteman._system.local_addresses import is_assigned
 from pyminuteman._util.nurseries import open_background
-from pyminuteman.addresses import format_endpoint
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filter.sets import RESET_MARK
+from pyminuteman.host.knocks import knock_at_clients, knock_at_servers
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.connections import Connection
+from pyminuteman.ipvs.cuts import OPENING
+from pyminuteman.vips.model import BackendKey
 
-_TCP_REPAIR: Final = 19
 _FIRST_PAUSE_SECONDS: Final = 0.05
 """IPVS forgets the connections a moment after their destination."""
 _LATER_PAUSES_SECONDS: Final = (0.6, 2.0)
@@ -35,6 +30,16 @@ _ANSWER_SECONDS: Final = 0.2
 _FIRST_ROUND_MAX_SECONDS: Final = 1.0
 """No other change reaches the kernel while the reconciler waits for a first round."""
 _WAITING_MAX: Final = 100_000
+_TALLIES_KEPT: Final = 10_000
+
+
+class Tally(NamedTuple):
+    """The connections of one destination that were cut at a time of trio's clock."""
+
+    at: float
+    service: ServiceKey
+    backend: BackendKey
+    connections: int
 
 
 class Resets:
@@ -44,6 +49,7 @@ class Resets:
         self, tell: Callable[[str], object], netns: str | None = None, limiter: trio.CapacityLimiter | None = None
     ) -> None:
         self._tell, self._netns, self._limiter = tell, netns, limiter
+        self.tallies: deque[Tally] = deque(maxlen=_TALLIES_KEPT)
         self._noted: list[Connection] = []
         self._is_complete = True
         self._waiting: list[Connection] = []
@@ -67,6 +73,19 @@ class Resets:
             self._tell(
                 "some connections that were cut may get no reset, because the kernel's list of them was not read in time"
             )
+        opened = (connection for connection in connections if connection.state not in OPENING)
+        counts = Counter((row.virtual, row.virtual_port, row.destination, row.destination_port) for row in opened)
+        for (virtual, virtual_port, address, port), count in counts.items():
+            self.tallies.append(
+                Tally(trio.current_time(), ServiceKey.tcp(virtual, virtual_port), BackendKey(address, port), count)
+            )
+        self.reset(connections)
+        endpoints = {(connection.virtual, connection.virtual_port) for connection in connections}
+        self._services |= {ServiceKey.tcp(*endpoint) for endpoint in endpoints}
+        return self._services
+
+    def reset(self, connections: list[Connection]) -> None:
+        """Reset connections that are cut already."""
         room = _WAITING_MAX - self._in_progress - len(self._waiting)
         if len(connections) > room:
             self._tell(f"{len(connections) - room:,} connections that were cut get no reset, because there are too many")
@@ -76,9 +95,6 @@ class Resets:
                 self._first_round = trio.Event()
             self._waiting += connections
             self._wake.set()
-        endpoints = {(connection.virtual, connection.virtual_port) for connection in connections}
-        self._services |= {ServiceKey.tcp(*endpoint) for endpoint in endpoints}
-        return self._services
 
     async def wait_for_first_round(self) -> None:
         """Wait until the clients of the last :meth:`send` have had time to answer. That usually takes a quarter of a second."""
@@ -99,42 +115,25 @@ class Resets:
     async def _reset(self, connections: Sequence[Connection], first_round: trio.Event) -> None:
         self._in_progress += len(connections)
         try:
+            # A client that is still connecting would take our SYN for an answer. By the last round it has repeated its own.
+            opened = [connection for connection in connections if connection.state not in OPENING]
             await trio.sleep(_FIRST_PAUSE_SECONDS)
-            if error := await self._round(connections):
+            if error := await self._round(knock_at_clients, opened):
                 self._tell(f"connections that were cut get their reset only when their clients next send: {error}")
             first_round.set()
-            for pause in _LATER_PAUSES_SECONDS:
+            if error := await self._round(knock_at_servers, opened):
+                self._tell(f"servers are not told of the connections that were cut, and may keep their sessions: {error}")
+            for pause, knocked in zip(_LATER_PAUSES_SECONDS, (opened, connections), strict=True):
                 await trio.sleep(pause)
-                await self._round(connections)  # an error is no news now: the address of a removed VIP has gone
+                await self._round(knock_at_clients, knocked)  # an error is no news now: the address of a removed VIP has gone
+                await self._round(knock_at_servers, knocked)
         finally:
             self._in_progress -= len(connections)
             if not self._in_progress and not self._waiting:
                 self._services = frozenset()
 
-    async def _round(self, connections: Sequence[Connection]) -> str:
+    async def _round(self, knock: Callable[[Sequence[Connection]], str], connections: Sequence[Connection]) -> str:
         try:
-            return await trio.to_thread.run_sync(in_namespace, self._netns, partial(_knock, connections), limiter=self._limiter)
+            return await trio.to_thread.run_sync(in_namespace, self._netns, partial(knock, connections), limiter=self._limiter)
         except HostSetupError as failure:
             return str(failure)
-
-
-def _knock(connections: Sequence[Connection]) -> str:
-    """Send each client a SYN. Return the last error, if any."""
-    error, is_local = "", cache(is_assigned)
-    for connection in connections:
-        try:
-            with socket.socket(socket.AF_INET6 if ":" in connection.virtual else socket.AF_INET) as sock:
-                sock.setblocking(False)
-                # Only in repair mode can a port be bound at which a server of this host listens on all addresses.
-                sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
-                sock.bind((connection.virtual, connection.virtual_port))
-                sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 0)
-                # The mark lets it pass the guard, which covers the VIP and the source address of a sticky VIP's local clients.
-                if connection.client == connection.virtual or is_local(connection.client):
-                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESET_MARK)
-                with suppress(BlockingIOError, ConnectionRefusedError):
-                    sock.connect((connection.client, connection.client_port))
-        except OSError as failure:
-            hint = "; a port below 1024 needs CAP_NET_BIND_SERVICE" if failure.errno == EACCES else ""
-            error = f"{format_endpoint(connection.virtual, connection.virtual_port)}: {failure.strerror}{hint}"
-    return error

@@ -13,7 +13,7 @@ Writes raise :class:`~pyminuteman.kv.errors.StoreError` if the store fails; noth
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
@@ -52,6 +52,11 @@ class Override:
     at: float
     reason: str = ""
     host: str = ""
+    cuts: bool = False
+    """Whether a drain ends the connections that are left.
+
+    It is stored as a weight, which earlier releases ignore in a drain.
+    """
 
     @property
     def author(self) -> str:
@@ -97,7 +102,16 @@ class Overrides:
         """The overrides as they apply to backends, given the addresses of each node and of each host name."""
         agents = frozenset(chain.from_iterable(map(agents_of, self.node_drains)))
         weights = {target: weight for target, (weight, _) in by_address(self.weights, keys_of).items()}
-        return Adjustments(drained=frozenset(by_address(self.backend_drains, keys_of)), drained_agents=agents, weights=weights)
+        cut = {target: drain for target, drain in self.backend_drains.items() if drain.cuts}
+        return Adjustments(
+            drained=frozenset(by_address(self.backend_drains, keys_of)),
+            drained_agents=agents,
+            weights=weights,
+            cut=frozenset(by_address(cut, keys_of)),
+            cut_agents=frozenset(
+                chain.from_iterable(agents_of(node) for node, drain in self.node_drains.items() if drain.cuts)
+            ),
+        )
 
 
 def by_address(
@@ -148,9 +162,9 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
         if record.undone:
             undone[key.name] = target, record.override
         elif isinstance(target, NodeId):
-            node_drains[target] = record.override
+            node_drains[target] = replace(record.override, cuts=record.weight is not None)
         elif record.weight is None or not is_weight(key.name):
-            backend_drains[target] = record.override
+            backend_drains[target] = replace(record.override, cuts=record.weight is not None)
         else:
             weights[target] = record.weight, record.override
     return Overrides(node_drains, backend_drains, weights, undone, malformed, tuple(faults))
@@ -159,6 +173,11 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
 async def drain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
     """Take a node, or a backend behind one VIP or (None) all, out of service."""
     await store.update(drain_key(target), Assign(_packed(target, Override(by, at, reason), None)))
+
+
+async def cut(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
+    """Like :func:`drain`, and end the connections that are left."""
+    await store.update(drain_key(target), Assign(_packed(target, Override(by, at, reason), 0)))
 
 
 async def undrain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:

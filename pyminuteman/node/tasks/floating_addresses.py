@@ -31,6 +31,7 @@ from pyminuteman.host.floating.forwarding import why_not_forwarding
 from pyminuteman.host.setup import HostSetup
 from pyminuteman.host.trace.outside import Way
 from pyminuteman.ipvs import ServiceKey
+from pyminuteman.node.tasks.lost_connections import LostConnections
 from pyminuteman.vips.desired import DesiredState
 
 _REVIEW_SECONDS: Final = 0.25
@@ -62,6 +63,10 @@ class FloatingAddresses:
         self._given_up: frozenset[str] = frozenset()
         """The addresses that another program has given up, and that the packet filter does not guard yet."""
         self._is_leaving = False
+        self._lost = LostConnections(runner.reconcilers[""])
+        self._were_held: set[str] = set()
+        """The addresses that this node holds, or has let go without a known successor yet."""
+        runner.reconcilers[""].lost_connections = self._lost.judge
 
     # For the control loop and the status
 
@@ -82,7 +87,23 @@ class FloatingAddresses:
             nursery.start_soon(self._firewall.run)
             while True:
                 self._review()
+                self._follow_moves(nursery)
                 await trio.sleep(_REVIEW_SECONDS)
+
+    def _follow_moves(self, nursery: trio.Nursery) -> None:
+        elsewhere = {}
+        for view in self._views:
+            segment = self._keeper.segment_of(view.address)
+            if view.me.role.holds:
+                self._were_held.add(view.address)
+            elif segment is not None and view.holder is not None:
+                elsewhere[view.address] = segment.lan.device
+        self._lost.elsewhere = elsewhere
+        is_drained = self._runner.store.me in self._runner.controller.overrides.node_drains
+        for address in self._were_held.intersection(elsewhere):
+            self._were_held.remove(address)
+            if is_drained:
+                nursery.start_soon(self._lost.reset, address, elsewhere[address])
 
     async def leave(self) -> None:
         """Let the addresses go for good, and wait briefly until clients have been told about the next holder."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -22,7 +23,7 @@ async def test_only_the_first_round_reports_its_error(
     monkeypatch: pytest.MonkeyPatch, errors: list[str], reported: list[str]
 ) -> None:
     left, told = list(errors), list[str]()
-    monkeypatch.setattr(resets, "_knock", lambda _: left.pop(0))
+    monkeypatch.setattr(resets, "knock_at_clients", lambda _: left.pop(0))
     sender = resets.Resets(told.append)
     async with running(sender.run):
         sender.note([CUT], is_complete=True)
@@ -39,7 +40,7 @@ async def test_a_first_round_does_not_wait_for_the_rounds_of_earlier_connections
         times.append(trio.current_time())
         return ""
 
-    monkeypatch.setattr(resets, "_knock", knock)
+    monkeypatch.setattr(resets, "knock_at_clients", knock)
     sender = resets.Resets(pytest.fail)
     async with running(sender.run):
         for _ in range(2):
@@ -60,7 +61,7 @@ def test_an_incomplete_search_is_reported_once() -> None:
 @on_virtual_clock
 async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
     """That sync may withdraw the address from which they are sent."""
-    monkeypatch.setattr(resets, "_knock", lambda _: "")
+    monkeypatch.setattr(resets, "knock_at_clients", lambda _: "")
     sender = resets.Resets(pytest.fail)
     async with running(sender.run):
         for wait in (sender.wait_for_first_round, partial(trio.sleep, 10)):
@@ -70,3 +71,17 @@ async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way(mo
             assert sender.send() == {ServiceKey.tcp("11.0.0.1", 80)}
             await wait()
             assert not sender.send()
+
+
+@on_virtual_clock
+async def test_a_connection_that_was_opening_is_reset_only_in_the_last_round(monkeypatch):
+    opening, knocked = replace(CUT, client_port=4712, state="SYN_RECV"), []
+    for end in "clients", "servers":
+        monkeypatch.setattr(resets, f"knock_at_{end}", lambda some, end=end: knocked.append((end, len(some))) or "")
+    sender = resets.Resets(pytest.fail)
+    async with running(sender.run):
+        sender.note([CUT, opening], is_complete=True)
+        sender.send()
+        await trio.sleep(10)
+    assert knocked == [("clients", 1), ("servers", 1)] * 2 + [("clients", 2), ("servers", 2)]
+    assert [tally.connections for tally in sender.tallies] == [1]

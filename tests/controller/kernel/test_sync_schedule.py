@@ -13,6 +13,8 @@ from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.ipvs.records import Command
+from pyminuteman.ipvs.statistics import Connections
+from pyminuteman.ipvs.tracked import Tracked
 from tests.controller.kernel_rig import API, WEB, Kernel, reconciling, vip
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
@@ -272,8 +274,8 @@ async def test_a_drain_on_exit_removes_an_idle_vip_while_another_one_keeps_its_c
 
 
 class KernelWithConntrack(Kernel):
-    def tracked_connections(self, _rows, _is_enough):
-        return {}
+    def tracked_connections(self, rows, _is_enough):
+        return dict.fromkeys(rows, Tracked([], counted=Connections()))
 
 
 @pytest.mark.parametrize(("vips", "weights"), [([vip(WEB, 1)], {1: 1}), ([], None)], ids=["backend", "VIP"])

@@ -11,6 +11,8 @@ WORDS = {"10.0.0.": "10.61.0."}
 """The machines of the test have other addresses."""
 HALVES = "A server ends"
 """The section with which the second half of the tutorial begins. Until then both machines balance, and have a backend each."""
+LONG_CONNECTIONS = "Servers with long connections"
+"""A section of the guide to draining that has a test of its own."""
 
 
 def begin(machines: Machines) -> None:
@@ -30,4 +32,5 @@ def operate(machines: Machines) -> None:
     """One page after the other, on the same machines: each leaves them balancing."""
     for page in ("how-to/drain", "how-to/rotate-keys", "operations"):
         for step in steps(ROOT / f"docs/{page}.md"):
-            machines.carry_out(step)
+            if step.section != LONG_CONNECTIONS:
+                machines.carry_out(step)

@@ -2,5 +2,5 @@
 
 - ``targets`` and ``stand_ins`` select the checks, and ``running`` keeps them.
 - ``verdicts`` and ``vip_verdicts`` decide whose results count. ``by_vip`` lets them redo a single VIP.
-- ``admission``, ``objections`` and ``roles`` decide when a backend may come in.
+- ``admission``, ``objections``, ``reboots`` and ``roles`` decide when a backend may come in.
 """

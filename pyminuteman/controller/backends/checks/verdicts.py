@@ -10,7 +10,7 @@
    (:mod:`~pyminuteman.controller.backends.checks.objections`). An objection takes nothing out.
 4. A node's result stays published until its next one, also across a restart, and while its source cannot be read. A pass
    that its check cannot confirm is withdrawn if another node objects, unless only the daemon has restarted and the
-   check has a long rise.
+   check has a long rise. A new boot of the backend's host ends it too (:mod:`~pyminuteman.controller.backends.checks.reboots`).
 5. A node that heard no member does not publish a failure that its own network can explain, until it has found it again
    (:mod:`~pyminuteman.controller.backends.grading.hearing`). New passes behind that VIP wait too, so a failover arrives in one
    piece.
@@ -117,7 +117,8 @@ class Verdicts:
             else:
                 self._published.pop(key, None)
 
-    def _values(self, key: str) -> Said:
+    def values(self, key: str) -> Said:
+        """Internal. What each node has published under a key."""
         return {} if self._store is None else self._store.get_all(key)
 
     def _stored(self, keys: Iterable[str]) -> dict[str, bytes]:
@@ -134,13 +135,13 @@ class Verdicts:
 
     def has_published_pass(self, backend: BackendKey) -> bool:
         """Whether a node says that a backend passes its default check. One that has just died still counts."""
-        return bool(self._values(f"{GOOD}{backend}"))
+        return bool(self.values(f"{GOOD}{backend}"))
 
     def is_checked_elsewhere(self, backend: BackendKey, *, has_daemon: bool) -> bool:
         """Whether another node makes the default check of a backend. ``has_daemon`` is about the backend's host."""
         if has_daemon:
-            return not self._values(f"{OFF}{backend}")  # it does not publish that a check passes
-        return any(self._values(f"{prefix}{backend}") for prefix in _OF_DEFAULT)
+            return not self.values(f"{OFF}{backend}")  # it does not publish that a check passes
+        return any(self.values(f"{prefix}{backend}") for prefix in _OF_DEFAULT)
 
     # Deciding
 
@@ -223,7 +224,7 @@ class Verdicts:
         for node in failures:
             if node in live and node in self._published.get(f"{UNHEALTHY}{pair[1]}", ("", None, {}))[2]:
                 return {node: failures[node]}  # the backend's own host knows best
-        passing = self._values(f"{GOOD}{pair[1]}")
+        passing = self.values(f"{GOOD}{pair[1]}")
         claimants = self._claimants(pair[1])[pair[0]] if passing else frozenset()
         return failures | {node: b"" for node in passing if str(node) in claimants}
 
