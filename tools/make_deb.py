@@ -93,8 +93,18 @@ if [ "$1" = upgrade ] && dpkg --compare-versions "$2" lt 0.9.0~; then
     fi
 fi
 """
-_POSTINST: Final = r"""#!/bin/sh
+# deb-systemd-invoke obeys policy-rc.d (Debian Policy, 9.3.3). One forbidden unit stops all of a call, so each gets its own.
+_INVOKE: Final = """
+invoke_for_each_daemon() {
+    instances=$(systemctl list-units --plain --no-legend --full 'minuteman@*.service' | cut -d ' ' -f 1)
+    for unit in minuteman.service $instances; do
+        deb-systemd-invoke "$1" "$unit" || true
+    done
+}
+"""
+_POSTINST: Final = rf"""#!/bin/sh
 set -e
+{_INVOKE}
 if [ "$1" = configure ] || [ "$1" = triggered ]; then
     # The daemon may not write there, and would compile all of it at each start.
     /usr/bin/python3 -m compileall -q /usr/lib/minuteman
@@ -103,7 +113,7 @@ if [ "$1" = configure ]; then
     # As sysusers.d/minuteman.conf does, which takes systemd.
     getent passwd minuteman >/dev/null ||
         useradd --system --user-group --comment pyminuteman --home-dir /var/lib/minuteman --shell /usr/sbin/nologin minuteman
-    ! command -v systemd-tmpfiles >/dev/null || systemd-tmpfiles --create minuteman.conf
+    ! command -v systemd-tmpfiles >/dev/null || systemd-tmpfiles --create minuteman.conf || true # it fails without /proc
     sysctls=/usr/share/minuteman/sysctl.d/50-minuteman.conf
     mkdir -p /usr/lib/sysctl.d
     ln -sf $sysctls /usr/lib/sysctl.d/
@@ -114,19 +124,20 @@ if [ "$1" = configure ]; then
         /lib/systemd/systemd-modules-load minuteman.conf || true
         /lib/systemd/systemd-sysctl $(sed -n 's/^\(net[^ ]*\) = .*/--prefix=\1/p' $sysctls) || true
         # An update: a restart finds the kernel's table as it was, and writes nothing.
-        [ -z "$2" ] || systemctl try-restart minuteman.service || true
+        [ -z "$2" ] || invoke_for_each_daemon try-restart
     fi
 fi
 """
 _PRERM: Final = f"""#!/bin/sh
 set -e
-{_MASK}
+{_MASK}{_INVOKE}
 if [ "$1" = upgrade ] && dpkg --compare-versions "$2" lt 0.9.0~; then
     mask_until_dpkg_ends systemd-sysctl.service
     mask_until_dpkg_ends systemd-modules-load.service
 fi
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
-    systemctl disable --now minuteman.service || true
+    invoke_for_each_daemon stop
+    systemctl disable minuteman.service minuteman@.service || true
 fi
 if [ "$1" = remove ]; then
     # Clients may still be using them, and the package may only be making way for another kind of installation.
