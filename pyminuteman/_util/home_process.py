@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import threading
+from collections.abc import Callable
 from typing import Final
 
 _INHERITED: Final = (
@@ -12,12 +14,15 @@ _INHERITED: Final = (
 
 
 class HomeProcess:
-    """The process in which this object was made. Asking it takes no system call."""
+    """The process in which this object was made.
+
+    A descendant can get the same process id, and a fork in C code, such as uWSGI's, is not counted. So both are compared.
+    """
 
     _forks = 0
 
     def __init__(self) -> None:
-        self._forks_at_start = HomeProcess._forks
+        self._forks_at_start, self._pid = HomeProcess._forks, os.getpid()
 
     @classmethod
     def count_fork(cls) -> None:
@@ -25,7 +30,7 @@ class HomeProcess:
 
     @property
     def is_current(self) -> bool:
-        return self._forks_at_start == HomeProcess._forks
+        return self._forks_at_start == HomeProcess._forks and self._pid == os.getpid()
 
     def check(self, error: type[Exception]) -> None:
         """Raise ``error`` in a forked child."""
@@ -34,3 +39,24 @@ class HomeProcess:
 
 
 os.register_at_fork(after_in_child=HomeProcess.count_fork)
+
+
+class AfterFork:
+    """Calls ``reset`` in each forked child: at the fork or, if that has skipped Python's hooks, in :meth:`catch_up`."""
+
+    def __init__(self, reset: Callable[[], None]) -> None:
+        self._reset, self._pid = reset, os.getpid()
+        self._locks: dict[int, threading.RLock] = {}
+        """By process, because a thread of the parent may have held its own."""
+        os.register_at_fork(after_in_child=self._run)
+
+    def catch_up(self) -> None:
+        pid = os.getpid()
+        if pid != self._pid:
+            with self._locks.setdefault(pid, threading.RLock()):
+                if pid != self._pid:
+                    self._run()
+
+    def _run(self) -> None:
+        self._reset()
+        self._pid = os.getpid()

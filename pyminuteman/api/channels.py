@@ -10,7 +10,6 @@ from __future__ import annotations
 import http.client
 import io
 import json
-import os
 import socket
 import threading
 import time
@@ -23,6 +22,7 @@ from typing import Any, BinaryIO, Final, NoReturn, Self, cast
 from weakref import WeakSet
 
 from pyminuteman._system.client_identity import SUDO_HEADER, sudo_user
+from pyminuteman._util.home_process import AfterFork
 from pyminuteman._util.locks import holding
 from pyminuteman.api.client_errors import (
     DaemonError,
@@ -275,6 +275,7 @@ class Channels:
 
     def close(self) -> None:
         """End the calls and the streams that are under way. A later call connects again."""
+        _forks.catch_up()
         for channel in self._open.copy():
             self._discard(channel)
 
@@ -286,6 +287,7 @@ class Channels:
 
     def fetch(self, method: str, path: str, body: Mapping[str, Any] | None) -> bytes:
         """Wait for the calls of other threads, then send a request and read its answer."""
+        _forks.catch_up()
         deadline = now() + self._timeout_seconds
         return holding(self._turn, lambda: self._fetch(method, path, body, deadline), self._timeout_seconds, self._give_up)
 
@@ -294,6 +296,7 @@ class Channels:
 
     def lines(self, path: str) -> Generator[bytes, None, None]:
         """The lines of an event stream. Its channel counts as one of these while it lasts."""
+        _forks.catch_up()
         channel = Channel(self._path, self._timeout_seconds)
         lines = channel.lines(path)
         try:
@@ -330,4 +333,4 @@ def _reset_everyone() -> None:
 
 
 _everyone: Final[WeakSet[Channels]] = WeakSet()
-os.register_at_fork(after_in_child=_reset_everyone)
+_forks: Final = AfterFork(_reset_everyone)

@@ -7,7 +7,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from functools import wraps
 from typing import Any, Final, NoReturn, TypeVar, cast
 from weakref import WeakSet
 
+from pyminuteman._util.home_process import AfterFork
 from pyminuteman.ipvs.errors import TableBusy
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
@@ -37,6 +37,7 @@ class TakesTurns:
     """The base of a class whose methods have :func:`in_turn`."""
 
     def __init__(self) -> None:
+        _forks.catch_up()  # or it would later be taken for inherited
         self._turn: Final = Turn()
         _in_use.add(self)
 
@@ -65,6 +66,7 @@ def in_turn(method: _Method) -> _Method:
     def call(self: TakesTurns, /, *arguments: Any, **keywords: Any) -> Any:
         # Python runs signal handlers only around calls and at the end of a loop's body. So each `finally` begins with what
         # must not be missed. `with lock` will not do: Python 3.14 can be interrupted before the block, with the lock taken.
+        _forks.catch_up()
         turn = self._turn
         lock = turn.lock
         try:
@@ -101,4 +103,4 @@ def _after_fork() -> None:
 
 
 _in_use: Final[WeakSet[TakesTurns]] = WeakSet()
-os.register_at_fork(after_in_child=_after_fork)
+_forks: Final = AfterFork(_after_fork)

@@ -11,7 +11,7 @@ import pytest
 from tests.api.running import Running
 
 PROGRAM = """
-import asyncio, os, sys
+import asyncio, ctypes, os, sys
 from pyminuteman.api.async_client import AsyncDaemonClient
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonUnreachable
@@ -21,7 +21,7 @@ client.vips()
 asyncio.run(other.members())
 events = client.events()
 next(events)
-child = os.fork()
+child = (os if sys.argv[2] == "with hooks" else ctypes.PyDLL(None)).fork()
 route = "members" if child else "drains"
 for _ in range(30):
     assert route in client.get(f"/v1/{route}")
@@ -41,9 +41,10 @@ assert next(events)["kind"] == "drained"
 
 @pytest.mark.heavy
 @pytest.mark.slow
-def test_a_child_neither_uses_nor_closes_the_connections_of_its_parent(tmp_path: Path) -> None:
+@pytest.mark.parametrize("fork", ["with hooks", "in C, as uWSGI does"])
+def test_a_child_neither_uses_nor_closes_the_connections_of_its_parent(tmp_path: Path, fork: str) -> None:
     running = Running(tmp_path / "api.sock")
     try:
-        subprocess.run([sys.executable, "-c", PROGRAM, running.path], check=True, timeout=60)
+        subprocess.run([sys.executable, "-c", PROGRAM, running.path, fork], check=True, timeout=60)
     finally:
         running.end()

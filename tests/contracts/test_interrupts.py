@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import copy
+import ctypes
 import pickle
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -267,6 +269,20 @@ def test_children_that_are_forked_during_calls_have_their_own_socket(open_backen
     with opened(open_backend) as table, working_threads(read):
         for _ in range(5):
             in_forked_child(work)
+
+
+@pytest.mark.parametrize("open_backend", [KERNEL], indirect=True)
+def test_a_child_that_was_forked_without_pythons_hooks_has_its_own_socket(open_backend: Opener) -> None:
+    def sockets() -> set[int]:
+        return {path.stat().st_ino for path in Path("/proc/self/fd").iterdir() if path.is_socket()}
+
+    def work() -> None:
+        assert table[WEB] == OLD[WEB]
+        assert sockets() - inherited
+
+    with opened(open_backend) as table:
+        inherited = sockets()
+        in_forked_child(work, ctypes.PyDLL(None).fork)
 
 
 @pytest.mark.parametrize("open_backend", [KERNEL], indirect=True)

@@ -206,11 +206,11 @@ def under_signals(
     _note("signals", count)
 
 
-def in_forked_child(call: Callable[[], object]) -> None:
+def in_forked_child(call: Callable[[], object], fork: Callable[[], int] = os.fork) -> None:
     """Fork, and fail unless the call returns in the child. The parent may have threads, as programs that fork do."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 and later warn about those threads
-        child = os.fork()
+        child = fork()
     if not child:
         try:
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
