@@ -254,6 +254,9 @@ def _phase(state: Mapping[str, Any]) -> Phase:
 
 
 def _health(health: Mapping[str, Any]) -> Verdict:
+    # A pause makes a container unhealthy until its next check, without a failure (CloseMonitorChannel in moby).
+    if health.get("Status") == "unhealthy" and health.get("FailingStreak") == 0:
+        return Verdict.UNKNOWN
     return {"starting": Verdict.UNKNOWN, "unhealthy": Verdict.BAD}.get(text(health.get("Status")), Verdict.GOOD)
 
 

@@ -681,3 +681,8 @@ def test_a_container_that_has_never_been_healthy_is_no_last_resort(history: str,
     for status in history.split():
         known.take("id-web", container(state={"Health": {"Status": status}}))
     assert [backend.weight for backend in vips.state(known, HERE).vips[0].backends] == [weight]
+
+
+@pytest.mark.parametrize(("failures", "health"), [(0, Verdict.UNKNOWN), (3, Verdict.BAD)])
+def test_a_pause_alone_does_not_change_a_containers_health(failures, health):
+    assert container(state={"Health": {"Status": "unhealthy", "FailingStreak": failures}}).health is health
