@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from urllib.parse import unquote, unquote_plus, urlsplit, urlunsplit
 
 from pyminuteman._system.file_stamps import stamp_of
-from pyminuteman._system.tls import verifying_context
+from pyminuteman._system.tls import load_certificate, verifying_context
 from pyminuteman._util.encodings import decode
 from pyminuteman._util.strings import printable
 from pyminuteman._util.urls import hide_secrets, logins_in
@@ -145,8 +145,7 @@ class HttpOptions:
             raise ConfigurationError(self.ca_file, "TLS", f"cannot load the CA certificates: {_strerror(error)}") from None
         if self.certificate_file is not None:
             try:
-                # Without an explicit password OpenSSL would prompt on the terminal and block.
-                context.load_cert_chain(self.certificate_file, self.key_file, password=b"")
+                load_certificate(context, str(self.certificate_file), str(self.key_file or ""))
             except (OSError, ssl.SSLError) as error:
                 at = f"{self.certificate_file}" + (f" and {self.key_file}" if self.key_file else "")
                 reason = f"cannot load the certificate and its key (which must have no password): {_strerror(error)}"

@@ -19,3 +19,13 @@ def verifying_context(ca_file: str | None, *, insecure: bool = False) -> ssl.SSL
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     return context
+
+
+def load_certificate(context: ssl.SSLContext, certificate_file: str, key_file: str) -> None:
+    """Let a client show a certificate. Without ``key_file``, the key is in the certificate's file.
+
+    Raises:
+        OSError: A file cannot be read, or the key does not fit, or it has a password.
+    """
+    # Without an explicit password OpenSSL would prompt on the terminal and block.
+    context.load_cert_chain(certificate_file, key_file or None, password=b"")

@@ -29,16 +29,19 @@ class Attempt(NamedTuple):
 
 
 async def attempt(check: Check, timeout_seconds: float) -> Attempt:
-    """Run a check once."""
-    began = trio.current_time()
+    """Run a check once. One that is cancelled after a wrong answer says so in a note of that exception."""
+    began, heard = trio.current_time(), ""
     with trio.move_on_after(timeout_seconds) as scope:
         try:
             await check.run()
+        except trio.Cancelled as cancelled:
+            heard = "".join(getattr(cancelled, "__notes__", ()))
+            raise
         except Exception as error:  # noqa: BLE001 - unless it is a failed check, the next one may work
             return failed(error, trio.current_time() - began)
     took = trio.current_time() - began
     if scope.cancelled_caught:
-        return timed_out(timeout_seconds, took)
+        return timed_out(timeout_seconds, took, heard)
     return Attempt(Result.PASSED, "", took)
 
 
@@ -57,13 +60,14 @@ def failed(error: Exception, took_seconds: float) -> Attempt:
     return Attempt(None, f"{NOT_MADE}: {type(error).__name__}: {error}", took_seconds, Obstacle.HOST_FAULT)
 
 
-def timed_out(timeout_seconds: float, took_seconds: float) -> Attempt:
-    """The outcome of a check that had no answer by its deadline."""
+def timed_out(timeout_seconds: float, took_seconds: float, heard: str = "") -> Attempt:
+    """The outcome of a check that had no answer by its deadline, or only the beginning of one, which ``heard`` describes."""
     if took_seconds > timeout_seconds * (1 + _STALL_FRACTION):
         return Attempt(
             None, f"this process did not run for {took_seconds - timeout_seconds:.1f} s", took_seconds, Obstacle.STALL
         )
-    return _unless_table_was_full(Attempt(Result.SILENT, f"no answer within {timeout_seconds:g} s", took_seconds))
+    reason = f"{heard or 'no answer'} within {timeout_seconds:g} s"
+    return _unless_table_was_full(Attempt(Result.SILENT, reason, took_seconds))
 
 
 def _unless_table_was_full(failure: Attempt) -> Attempt:

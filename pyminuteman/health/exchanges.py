@@ -1,11 +1,13 @@
 """Health checks that send a message and look at the reply: over TCP, over UDP, and a DNS query.
 
-The caller enforces the deadline by cancelling. What is sent may hold a secret, so neither it nor the reply is ever shown.
+The caller enforces the deadline by cancelling. What is sent may hold a secret, so it is never shown. Of a reply, only the first
+word is.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import socket
 import struct
 from collections.abc import AsyncIterator
@@ -25,6 +27,8 @@ _HEADER: Final = struct.Struct("!2s5H")
 _IS_RESPONSE, _IS_TRUNCATED, _RECURSION_DESIRED, _RCODE = 0x8000, 0x0200, 0x0100, 0x000F
 _RCODES: Final = {1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
 _CLASS_IN: Final = 1
+_WORD: Final = re.compile(rb"[-+*]?(\w{1,20})(?!\w)")
+_LONG_PARTS: Final = re.compile(rb"\w{5,}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +44,16 @@ class StreamCheck:
         async with exchange(self.address, self.port, socket.SOCK_STREAM, self.send) as sock:
             reply = b""
             while self.expect is not None and not (reply and self.expect in reply):
-                piece = await sock.recv(OUTPUT_MAX_BYTES)
+                try:
+                    piece = await sock.recv(OUTPUT_MAX_BYTES)
+                except trio.Cancelled as cancelled:
+                    if reply:  # see attempts.attempt
+                        cancelled.add_note(_lacks(self, self.expect, reply))
+                    raise
                 if not piece and not reply:
-                    raise _TurnedAway(_lacks(self, self.expect))
+                    raise _TurnedAway(_lacks(self, self.expect, reply))
                 if not piece or len(reply) > OUTPUT_MAX_BYTES:
-                    raise CheckFailed(_lacks(self, self.expect))
+                    raise CheckFailed(_lacks(self, self.expect, reply))
                 reply += piece
 
 
@@ -66,8 +75,8 @@ class DatagramCheck:
         async with exchange(self.address, self.port, socket.SOCK_DGRAM, self.send) as sock:
             if self.expect is None:
                 await self._wait_for_refusal(sock)
-            elif self.expect not in await sock.recv(OUTPUT_MAX_BYTES):
-                raise CheckFailed(_lacks(self, self.expect))
+            elif self.expect not in (reply := await sock.recv(OUTPUT_MAX_BYTES)):
+                raise CheckFailed(_lacks(self, self.expect, reply))
 
     async def _wait_for_refusal(self, sock: trio.socket.SocketType) -> None:
         sent_at = trio.current_time()
@@ -133,6 +142,20 @@ async def exchange(address: str, port: int, kind: socket.SocketKind, message: by
             raise failure_of(error, address, port) from None
 
 
-def _lacks(check: StreamCheck | DatagramCheck, expected: bytes) -> str:
-    text = f"the reply does not contain {repr(expected[:40])[1:]}" if expected else "the connection was closed without a reply"
-    return f"{format_endpoint(check.address, check.port)}: {text}"
+def _lacks(check: StreamCheck | DatagramCheck, expected: bytes, reply: bytes) -> str:
+    place = format_endpoint(check.address, check.port)
+    if not expected:
+        return f"{place}: the connection was closed without a reply"
+    word = _first_word(reply, check.send)
+    start = f"begins with {word!r}, and " if word else ""
+    return f"{place}: the reply {start}does not contain {repr(expected[:40])[1:]}"
+
+
+def _first_word(reply: bytes, sent: bytes) -> str:
+    """Such as ``-NOAUTH``. Nothing if it may repeat a part of what was sent."""
+    word = _WORD.match(reply)
+    if word is None:
+        return ""
+    if word[1] in sent or any(part in word[0] for part in _LONG_PARTS.findall(sent)):
+        return ""
+    return word[0].decode()

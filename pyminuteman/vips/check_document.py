@@ -14,7 +14,7 @@ from pyminuteman.parsing.fields import Invalid, Place, as_table, get, short
 from pyminuteman.vips.health_check import SECRET_FIELDS, HealthCheck, InvalidHealthCheck, without_secrets
 
 SHORT_FORMS: Final = "syn, tcp, udp, http:/PATH, https:/PATH, dns:NAME or exec:/PROGRAM"
-_TEXTS: Final = ("method", "host", "sni", "ca_file", "name", "type")
+_TEXTS: Final = ("method", "host", "sni", "ca_file", "cert_file", "name", "type")
 _TYPES: Final = {**dict.fromkeys(_TEXTS, str), "port": int, "rise": int, "fall": int, "verify": bool}
 _TIMES: Final = ("interval", "fast_interval", "timeout")
 CHECK_KEYS: Final = frozenset({"kind", "statuses", "send_hex", "expect", "expect_hex", *_TIMES, *SECRET_FIELDS, *_TYPES})
@@ -45,14 +45,14 @@ def read_check(value: object, place: Place) -> HealthCheck:
 
 
 def host_file_in(value: object) -> str:
-    """What a check names on the host, found without reading its values: a program, a CA file, or nothing."""
+    """What a check names on the host, found without reading its values: a program, a file for TLS, or nothing."""
     if isinstance(value, str):
         return "a program" if typed.word(value.partition(":")[0]) == "exec" else ""
     if not isinstance(value, dict):
         return ""
     if value.get("command"):
         return "a program"
-    return "a ca_file" if value.get("ca_file") else ""
+    return next((f"a {key}" for key in ("ca_file", "cert_file", "key_file") if value.get(key)), "")
 
 
 def _shown(text: str) -> str:
@@ -83,7 +83,7 @@ def _of_text(text: str, place: Place) -> dict[str, Any]:
 
 def _of_table(row: Mapping[str, Any], place: Place) -> dict[str, Any]:
     values = {key: get(row, key, place, kind) for key, kind in _TYPES.items() if row.get(key) is not None}
-    for key in ("path", "headers"):  # not by get(), whose errors quote the value
+    for key in ("path", "headers", "key_file"):  # not by get(), whose errors quote the value
         if (value := row.get(key)) is not None:
             values[key] = value.strip() if isinstance(value, str) else value
     values["kind"] = typed.word(get(row, "kind", place, str))
@@ -146,12 +146,14 @@ def _command(value: object, place: Place) -> object:
 def plain_check(check: HealthCheck, *, secrets: bool = True) -> str | dict[str, Any]:
     """The inverse of :func:`read_check`.
 
-    Without ``secrets``, queries, header values, arguments and what is sent become asterisks.
+    Without ``secrets``, queries, header values, arguments, the file of the key and what is sent become asterisks.
     """
     plain: dict[str, Any] = {"kind": check.kind}
     for key, value in check.given():
         if not secrets and key == "command":
             plain[key] = [value[0], *(HIDDEN for _ in value[1:])]
+        elif not secrets and key == "key_file":
+            plain[key] = HIDDEN
         elif not secrets and key in SECRET_FIELDS:
             plain[key] = _masked(value)
         elif isinstance(value, bytes):

@@ -17,7 +17,7 @@ SERVICE_USER: Final = "minuteman"
 
 
 def require_files(check: HealthCheck) -> None:
-    """Raise InvalidHealthCheck if the check's program or CA file is of no use here."""
+    """Raise InvalidHealthCheck if the check's program or one of its files is of no use here."""
     for program in check.command[:1]:
         if not (os.path.isfile(program) and os.access(program, os.X_OK)):  # noqa: PTH113 - Path.is_file may raise
             shown = hide_arguments(program)
@@ -37,6 +37,23 @@ def require_files(check: HealthCheck) -> None:
             verifying_context(check.ca_file)
         except OSError as error:
             raise InvalidHealthCheck("ca_file", f"{check.ca_file!r} cannot be loaded: {error.strerror}") from None
+    if check.cert_file:
+        _require_certificate(check)
+
+
+def _require_certificate(check: HealthCheck) -> None:
+    import ssl  # noqa: PLC0415 - it is slow to import
+
+    from pyminuteman._system.tls import load_certificate  # noqa: PLC0415
+
+    for key, file in ("cert_file", check.cert_file), ("key_file", check.key_file):
+        if file and not os.path.isfile(file):  # noqa: PTH113 - Path.is_file may raise
+            raise InvalidHealthCheck(key, f"{file!r} is not a file")
+    try:
+        load_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), check.cert_file, check.key_file)
+    except OSError as error:
+        reason = f"{check.cert_file!r} cannot be loaded with its key, which must fit it and have no password: {error.strerror}"
+        raise InvalidHealthCheck("cert_file", reason) from None
 
 
 def closed_to_service(checks: Iterable[HealthCheck | None], files: Iterable[str] = ()) -> Iterator[str]:
@@ -51,7 +68,8 @@ def closed_to_service(checks: Iterable[HealthCheck | None], files: Iterable[str]
     groups = os.getgrouplist(user.pw_name, user.pw_gid)
     needs = [(file, "read", os.R_OK) for file in files]
     for check in dict.fromkeys(filter(None, checks)):
-        needs += [("".join(check.command[:1]), "run", os.X_OK), (check.ca_file, "read", os.R_OK)]
+        needs.append(("".join(check.command[:1]), "run", os.X_OK))
+        needs += [(file, "read", os.R_OK) for file in (check.ca_file, check.cert_file, check.key_file)]
     for file, verb, right in needs:
         if file and (obstacle := _obstacle(file, right, user.pw_uid, groups)):
             yield f"the service runs as the user {user.pw_name}, who cannot {verb} {file!r}: {obstacle}"

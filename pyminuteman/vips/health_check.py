@@ -26,11 +26,11 @@ FIELDS_OF_KINDS: Final[Mapping[str, tuple[str, ...]]] = {
     "tcp": (*_COMMON, "send", "expect"),
     "udp": (*_COMMON, "send", "expect"),
     "http": _HTTP,
-    "https": (*_HTTP, "sni", "ca_file", "verify"),
+    "https": (*_HTTP, "sni", "ca_file", "cert_file", "key_file", "verify"),
     "dns": (*_COMMON, "name", "type"),
     "exec": (*_COMMON, "command"),
 }
-SECRET_FIELDS: Final = frozenset({"path", "headers", "send", "command"})
+SECRET_FIELDS: Final = frozenset({"path", "headers", "send", "command", "key_file"})
 _WORD: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}"  # RFC 9110, 5.6.2
 _LABELS: Final = r"(?=.{1,253}$)[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
 _NAME: Final = re.escape("{name}")
@@ -100,6 +100,9 @@ class HealthCheck:
 
     By default it is at most half a second, except for the passes of a ``rise`` that is set here.
     """
+    cert_file: str = ""
+    """The client certificate to show. It has the key too, unless ``key_file`` is set."""
+    key_file: str = field(default="", repr=False)
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
@@ -126,6 +129,8 @@ class HealthCheck:
             type: str = "A",  # noqa: A002 - the word of DNS
             command: Sequence[str] = (),
             fast_interval_seconds: float | None = None,
+            cert_file: str = "",
+            key_file: str = "",
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -150,6 +155,7 @@ class HealthCheck:
             ("command", self.kind == "exec" and not self.command, "is missing"),
             ("name", self.kind == "dns" and not self.name, "is missing: a DNS check needs a name to look up"),
             ("ca_file", self.ca_file and not self.verify, "has no effect when verify is false"),
+            ("key_file", self.key_file and not self.cert_file, "has no effect without cert_file"),
             ("expect", self.expect and self.method == "HEAD", "cannot be found, since the answer to HEAD has no body"),
         ):
             if is_wrong:
@@ -230,6 +236,7 @@ def _switch(value: Any) -> bool:
 _TIME: Final = _number(*SECONDS_RANGE, int, float), "a time from {:g} to {:g} seconds".format(*SECONDS_RANGE)
 _COUNT: Final = _number(1, COUNT_MAX, int), f"a whole number from 1 to {COUNT_MAX}"
 _PAYLOAD: Final = _payload, f"a string of at most {PAYLOAD_MAX_BYTES} bytes"
+_FILE: Final = _text(r"/[^\0\ud800-\udfff]{1,4095}"), "an absolute path"
 _RULES: Final[Mapping[str, tuple[Callable[[Any], Any], str]]] = {
     "port": (_number(1, PORT_MAX, int), f"a port (1 to {PORT_MAX})"),
     "interval_seconds": _TIME,
@@ -246,7 +253,9 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], Any], str]]] = {
         "a table of header names and printable ASCII; Host, Connection and the length of a body cannot be set",
     ),
     "sni": (_text(f"{_LABELS}|{_NAME}"), _A_HOST),
-    "ca_file": (_text(r"/[^\0\ud800-\udfff]{1,4095}"), "an absolute path"),
+    "ca_file": _FILE,
+    "cert_file": _FILE,
+    "key_file": _FILE,
     "verify": (_switch, "true or false"),
     "send": _PAYLOAD,
     "expect": _PAYLOAD,

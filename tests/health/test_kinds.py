@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import tomllib
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 import pytest
 import trio
@@ -195,10 +196,33 @@ async def test_tcp_sends_and_expects(address):
             assert await failure(ping | more, port, address) == ""
             with trio.fail_after(PATIENCE_SECONDS):
                 assert await lines.receive() == b"PING\r\n"
-        assert (await failure(ping | {"expect": "+OK"}, port, address)).endswith("the reply does not contain '+OK'")
+        assert (await failure(ping | {"expect": "+OK"}, port, address)).endswith("'+PONG', and does not contain '+OK'")
         assert await failure("syn", port, address) == await failure("tcp", port, address) == ""
     async with stream_server(address) as (port, _):
         assert (await failure(ping | {"expect": ""}, port, address)).endswith("closed without a reply")
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("reply", "words"),
+    [
+        (b"-NOAUTH Authentication required.\r\n", "the reply begins with '-NOAUTH', and does not contain '+PONG' within 1 s"),
+        (b"hushhush is wrong", "the reply does not contain '+PONG' within 1 s"),
+        (b"", "no answer within 1 s"),
+    ],
+)
+async def test_a_wrong_answer_on_an_open_connection_is_quoted_without_what_was_sent(reply, words):
+    async def answer(stream):
+        await stream.send_all(reply)
+        await trio.sleep_forever()
+
+    check = {"kind": "tcp", "send": "AUTH hushhush\r\nPING\r\n", "expect": "+PONG", "timeout": 1}
+    async with trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(partial(trio.serve_tcp, answer, 0, host="127.0.0.1"))
+        while (result := await run(check, listener.socket.getsockname()[1])).result is None:
+            pass  # this process was stalled
+        nursery.cancel_scope.cancel()
+    assert result.reason.endswith(words)
 
 
 @pytest.mark.trio
