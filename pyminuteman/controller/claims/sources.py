@@ -27,6 +27,7 @@ from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.sources.base import Source, SourceState, reuse_equal
 from pyminuteman.sources.document import keep_last_good
 from pyminuteman.sources.file import FileSource
+from pyminuteman.sources.host_files import without_host_files
 from pyminuteman.sources.push import PushSource
 
 _POLL_SECONDS: Final = 0.5
@@ -53,6 +54,8 @@ class SourceRunner:
         """Whether it has been reported as failing, and has not been read since, even if it was reopened."""
         self.is_registry = not isinstance(source, PushSource)
         """Whether an empty answer may be a fault of its server. A node sets this from the source's kind."""
+        self.may_name_files = True
+        """Whether its checks may name a program or a file of this host. A node sets this from the source's kind too."""
         self._before_reopen: SourceState | None = None
         """The last state from before :meth:`reopen`."""
         self._events = events
@@ -139,11 +142,16 @@ class SourceRunner:
                 if self.is_file:
                     log_problems(self.name, () if self.last is None else self.last.problems, state.problems)
                     log_problems(self.name, () if self.last is None else self.last.warnings, state.warnings)
-                self.last = self.recognise(self._with_last_good(state))
+                self.last = self.recognise(self._with_last_good(self._permitted(state)))
                 if self.source.status.reason == _RAISED:
                     self.source.status.good(trio.current_time())
                 self._update_status()
                 self._changed()
+
+    def _permitted(self, state: SourceState) -> SourceState:
+        if self.may_name_files:
+            return state
+        return without_host_files(state, () if self.last is None else self.last.vips)
 
     def recognise(self, state: SourceState) -> SourceState:
         """An equal state, whose unchanged VIPs are the objects of the last one."""

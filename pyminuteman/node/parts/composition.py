@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
@@ -169,10 +169,12 @@ def sources(
     *,
     before: Mapping[str, SourceRunner],
     make_runner: Callable[[str, Source], SourceRunner],
+    given: Collection[str] = (),
 ) -> Sources:
     """Build the sources from a validated configuration, reusing the runners in ``before``. Neither blocks nor fails.
 
-    ``readers`` has the sources that are new or whose place changed, from :func:`reader_of`.
+    ``readers`` has the sources that are new or whose place changed, from :func:`reader_of`. ``given`` names a program's own
+    objects.
     """
     runners: list[SourceRunner] = []
     for source in config.sources:
@@ -183,6 +185,7 @@ def sources(
             runner.reopen(reader)
         runner.set_silence(source.silence_seconds, withdraws=source.on_silence == "withdraw")
         runner.is_registry = _is_registry(source, runner.source)
+        runner.may_name_files = source.name in given or source.is_pushed or is_written(source)
         runners.append(runner)
     options = {source.name: PublishOptions(source.publish, vouch=vouch_of(config, source)) for source in config.sources}
     health = {source.name: config.health_of(source.name) for source in config.sources}

@@ -64,6 +64,7 @@ class Configurator:
         self.kept_keys = ""
         self.readers: dict[str, Source] = {}
         self.saved_addresses = saved_addresses.SavedAddresses(config.node.state_directory / saved_addresses.FILE_NAME)
+        self._given = frozenset(readers)
         self._runner = runner
         self._set_policy = set_policy
         self._removed: tuple[SourceConfig, ...] = ()
@@ -245,4 +246,4 @@ class Configurator:
             return SourceRunner(name, source, events=runner.events, changed=runner.publish)
 
         before = {source.name: source for source in runner.runners}
-        runner.set_sources(make.sources(self.config, readers, before=before, make_runner=make_runner))
+        runner.set_sources(make.sources(self.config, readers, before=before, make_runner=make_runner, given=self._given))
