@@ -12,8 +12,11 @@ from pyminuteman.host.findings import Finding, Severity
 
 MANAGERS: Final[Mapping[str, str]] = {
     "keepalived": "stop it, or take virtual_server blocks out of its configuration (VRRP alone does no harm)",
-    "kube-proxy": "run it with --proxy-mode=nftables or iptables; or add the networks of its services to ipvs.exclude",
-    "kube-router": "run it without --run-service-proxy; or add the networks of its services to ipvs.exclude",
+    "kube-proxy": (
+        "its iptables mode does no harm. In its IPVS mode, it deletes the VIPs unless its ipvs.excludeCIDRs has their networks. "
+        "In its nftables mode, it empties IPVS whenever it starts, which breaks open connections"
+    ),
+    "kube-router": "run it with --run-service-proxy=false; ipvs.exclude does not protect the VIPs from it",
     "ldirectord": "stop it: systemctl disable --now ldirectord",
     "dockerd": "in swarm mode it has IPVS tables in namespaces of its own, which are not touched",
     "beam.smp": "it runs dcos-net and minuteman: stop them, as the migration guide describes",

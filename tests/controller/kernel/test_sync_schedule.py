@@ -110,7 +110,7 @@ async def test_audits_slow_down_after_five_repairs_and_speed_up_after_a_clean_on
     async with reconciling(audit_seconds=10) as rig:
         await rig.apply(vip(WEB, 1, 2))
         for repairs in range(7):
-            assert rig.events.count("foreign") == (repairs >= 5)
+            assert rig.events.count("foreign") == (repairs >= 1) + (repairs >= 5)
             delete(rig.kernel, WEB, SECOND)
             await until_async(lambda: rig.kernel.weights() == {1: 1, 2: 1})
         rig.reconciler.compare(set(), rig.reconciler.served)  # no reason to hurry while the fight lasts
@@ -125,9 +125,27 @@ async def test_our_own_changes_and_rare_repairs_are_no_fight() -> None:
         for weight in range(7, 0, -1):
             rig.reconciler.wake(audit=True)
             await rig.apply(vip(WEB, 1, 2, weight=weight))
+        assert "foreign" not in rig.events
         for _ in range(6):
             delete(rig.kernel, WEB, SECOND)
             await until_async(lambda: rig.kernel.weights() == {1: 1, 2: 1}, seconds=230)
+        assert rig.events.count("foreign") == 1, "only the first repair is reported"
+
+
+@on_virtual_clock
+async def test_an_audit_that_ends_a_drain_or_a_confirmed_loss_blames_no_other_program() -> None:
+    async with reconciling() as rig:
+        await rig.apply(vip(WEB, 1, 2, 3, 4, 5))
+        rig.kernel.connect(WEB, SECOND, active=1)
+        await rig.apply(vip(WEB, 1, 3, 4, 5))
+        rig.kernel.connect(WEB, SECOND, active=0)
+        rig.reconciler.wake(audit=True)
+        await until_async(lambda: 2 not in rig.kernel.weights())
+        await rig.apply(vip(WEB, 1))
+        await trio.sleep(3 * QUIET_SECONDS)
+        assert rig.reconciler.confirm(rig.reconciler.status.held.identity)
+        rig.reconciler.wake(audit=True)
+        await until_async(lambda: rig.kernel.weights() == {1: 1})
         assert "foreign" not in rig.events
 
 
