@@ -21,6 +21,7 @@ from pyminuteman.ipvs import (
     Scope,
     Service,
 )
+from pyminuteman.ipvs.schedulers import substitute_advice
 
 _WHY: Final = "IPVS does the load balancing: no VIP works without it"
 _WHY_SCHEDULER: Final = "a VIP whose scheduler the kernel does not have is not created"
@@ -95,4 +96,4 @@ def check_schedulers(names: Sequence[str], netns: str | None = None) -> list[Fin
 
 def _missing(identity: str, name: str, what: str) -> Finding:
     fix = f"modprobe ip_vs_{name}, and for every boot: echo ip_vs_{name} >> /etc/modules-load.d/90-minuteman.conf"
-    return Finding(identity, Severity.ERROR, what, _WHY_SCHEDULER, fix)
+    return Finding(identity, Severity.ERROR, what, _WHY_SCHEDULER, fix + substitute_advice(name))

@@ -8,7 +8,7 @@ from errno import EACCES, ECANCELED, EEXIST, EINVAL, ENODATA, ENOENT, EPERM, ESR
 from typing import TYPE_CHECKING
 
 from pyminuteman.errors import MinutemanError
-from pyminuteman.ipvs.schedulers import scheduler_meant
+from pyminuteman.ipvs.schedulers import scheduler_meant, substitute_advice
 
 if TYPE_CHECKING:
     from pyminuteman.ipvs.plan import ApplyReport, Plan
@@ -126,6 +126,8 @@ def kernel_error(errno: int, command: int, operation: str, text: str = "", *, na
     if errno == ENOENT and of_service:
         modules = [f"ip_vs_{name}" if at == 0 else f"ip_vs_pe_{name}" for at, name in enumerate(names)]
         hint = f"the kernel has no {' or no '.join(names)} and could not load it: modprobe {' '.join(modules)}"
+        if names:
+            hint += substitute_advice(names[0])
         if names and (meant := scheduler_meant(names[0])):
             hint = f"did you mean {meant!r}? Otherwise {hint}"
         return NoSuchScheduler(errno, operation, text, hint)

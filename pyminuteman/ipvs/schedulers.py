@@ -18,6 +18,13 @@ _ALIASES: Final = {
     "source-hash": "sh",
     "maglev": "mh",
 }
+_SUBSTITUTES: Final = {"mh": "the scheduler sh, or persistence", "fo": "one ordinary backend and a backup"}
+"""What to use on a kernel that was built without a scheduler. Raspberry Pi OS lacks these two."""
+
+
+def substitute_advice(name: str) -> str:
+    """A clause to follow the advice to load a scheduler's module, or "" if no substitute is known."""
+    return f"; if there is no such module, use {_SUBSTITUTES[name]}" if name in _SUBSTITUTES else ""
 
 
 def scheduler_meant(name: str) -> str:

@@ -12,7 +12,7 @@ from pyminuteman.testing.fake_kernel import FakeKernel
 def test_the_kernel_decides_which_schedulers_there_are() -> None:
     with IPVSTable(scope=Scope.everything(), backend=FakeKernel(schedulers=["wrrr"])) as table:
         assert table.plan({Service.tcp("11.0.0.1", 80, scheduler="wrrr"): []})
-        with pytest.raises(NoSuchScheduler, match="modprobe ip_vs_mh"):
+        with pytest.raises(NoSuchScheduler, match="modprobe ip_vs_mh; if there is no such module, use the scheduler sh"):
             table.plan({Service.tcp("11.0.0.1", 80, scheduler="mh"): []}, strict=True)
         assert not table.snapshot()
 
