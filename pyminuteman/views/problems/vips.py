@@ -233,7 +233,7 @@ def _bouncing(observation: Observation) -> Found:
     if bouncing:
         text = (
             f"{abbreviate(bouncing)}: several routed backends are on nodes, which balance each connection again "
-            'and may send it to and fro. Give the VIP scheduler = "mh", or prefer = "host"'
+            'and may send it to and fro. Give the VIP prefer = "host"'
         )
         yield "routing", text
 
@@ -243,7 +243,8 @@ def _may_bounce(settings: VIPSettings) -> bool:
         return False
     if settings.prefer == "host":
         return False  # a node keeps what it gets
-    return kernel_scheduler(settings) not in {"mh", "fo"}  # with these, all nodes choose the same backend
+    # Only fo lets all nodes choose alike. mh keeps a backend's last weight above 0, which a node that started later never saw.
+    return kernel_scheduler(settings) != "fo"
 
 
 def _has_two_nodes(vip: VIP, nodes: Mapping[str, Record]) -> bool:

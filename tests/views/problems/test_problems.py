@@ -79,7 +79,7 @@ ON_NODES = Backend("10.0.0.1", 80), Backend("10.0.0.2", 80)
         (ON_NODES, {"forward": ForwardingMethod.TUNNEL, "scheduler": "sh"}, True),
         (ON_NODES, {"prefer": "rack"}, True),
         (ON_NODES, {"forward": ForwardingMethod.MASQUERADE}, False),
-        (ON_NODES, {"scheduler": "mh"}, False),
+        (ON_NODES, {"scheduler": "mh"}, True),
         (ON_NODES, {"scheduler": "fo"}, False),
         (ON_NODES, {"prefer": "host"}, False),
         ((ON_NODES[0], replace(ON_NODES[1], backup=True)), {}, False),
@@ -92,7 +92,7 @@ def test_routed_servers_on_several_nodes_are_a_problem_unless_the_nodes_agree(po
     table = DesiredTable()
     table.replace([Claim(VIP(WEB, pool, VIPSettings(**{"forward": ForwardingMethod.ROUTE, **settings})))])
     found = texts("routing", observation(desired=table.refresh(lambda _: Reach.UP)))
-    assert [text.endswith('scheduler = "mh", or prefer = "host"') for text in found] == [True] * bounces
+    assert [text.endswith('Give the VIP prefer = "host"') for text in found] == [True] * bounces
 
 
 def test_the_kept_claims_of_a_dead_node_are_one_problem() -> None:
