@@ -13,7 +13,7 @@ from pyminuteman.host.findings import Finding, Severity
 MANAGERS: Final[Mapping[str, str]] = {
     "keepalived": "stop it, or take virtual_server blocks out of its configuration (VRRP alone does no harm)",
     "kube-proxy": (
-        "its iptables mode does no harm. In its IPVS mode, it deletes the VIPs unless its ipvs.excludeCIDRs has their networks. "
+        "its iptables mode does no harm. In its IPVS mode, it deletes the VIPs unless its ipvs.excludeCIDRs covers them. "
         "In its nftables mode, it empties IPVS whenever it starts, which breaks open connections"
     ),
     "kube-router": "run it with --run-service-proxy=false; ipvs.exclude does not protect the VIPs from it",
