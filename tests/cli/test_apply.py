@@ -356,7 +356,8 @@ def test_a_plan_warns_of_each_scheduler_that_the_kernel_lacks(cli: Any, verb: tu
     cli.fake.schedulers = {b"rr", b"homemade"}
     rules = "".join(f"-A -t 11.0.0.1:{port} -s {name}\n" for port, name in enumerate(("rr", "fastest", "mh", "homemade"), 1))
     said = cli(*verb, cli.file("new.rules", rules), expect=code).stderr
-    assert [line.split()[-1] for line in said.splitlines() if line.startswith("warning")] == ["ip_vs_fastest", "ip_vs_mh"]
+    advice = [line.partition("modprobe ")[2] for line in said.splitlines() if line.startswith("warning")]
+    assert advice == ["ip_vs_fastest", "ip_vs_mh; if there is no such module, use the scheduler sh, or persistence"]
     assert cli.rules == []
 
 
