@@ -104,7 +104,9 @@ def _connection_of(entry: nfnetlink.TCPEntry, timeouts: dict[TCPState, int]) -> 
     elif entry.state in timeouts:  # IPVS has one state for both halves of the handshake
         state, seconds = "SYN_RECV", HANDSHAKE_SECONDS - (timeouts[entry.state] - seconds)
     flow = entry.flow
-    return Connection("TCP", *flow.client, *flow.target, *flow.server, state, seconds, seen_as=flow.seen_as)
+    return Connection(
+        "TCP", *flow.client, *flow.target, *flow.server, state, seconds, seen_as=flow.seen_as, is_answered=flow.has_reply
+    )
 
 
 def _timeout(state: TCPState) -> int:

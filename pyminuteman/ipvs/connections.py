@@ -42,6 +42,8 @@ class Connection:
     engine_data: str = ""
     seen_as: tuple[str, int] | None = field(default=None, compare=False, repr=False, kw_only=True)
     """Internal. The client's address and port as the server sees them. Only conntrack knows that."""
+    is_answered: bool = field(default=False, compare=False, repr=False, kw_only=True)
+    """Internal. Whether conntrack has seen a packet from the server."""
 
     @property
     def has_ended(self) -> bool:

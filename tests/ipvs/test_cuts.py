@@ -49,7 +49,7 @@ class Rig:
 @pytest.mark.parametrize("desired", [{WEB: (STAYS,)}, {}], ids=["destination", "service"])
 def test_only_the_open_connections_of_removed_destinations_are_reported(desired: Desired) -> None:
     others = line(3, "TIME_WAIT"), line(4, "SYN_RECV"), line(5, port=81), line(6, destination="0A000007"), line(0)
-    assert Rig(line(1), line(2, "FIN_WAIT"), *others).converge(desired) == [([1, 2, 4], True)]
+    assert Rig(line(1), line(2, "FIN_WAIT"), *others).converge(desired) == [([1, 2], True)]
 
 
 def test_a_half_closed_connection_is_reported_although_none_is_active() -> None:

@@ -67,6 +67,16 @@ def test_conntrack_is_asked_although_the_list_is_short():
     assert host.cut == [1, 2]
 
 
+def test_a_handshake_is_reported_only_if_the_server_has_answered():
+    """A client that still waits for an answer would take the knock for one."""
+    tracked = answer("SYN_RECV", "SYN_RECV", active=2)
+    waiting, answered = (replace(connection, expires_seconds=60) for connection in tracked.open)
+    host = BusyHost(replace(tracked, open=[waiting, replace(answered, is_answered=True)]))
+    for _ in range(3):
+        host.converge(STAYS)
+    assert host.cut == [2]
+
+
 def test_new_connections_move_while_the_search_goes_on():
     host = BusyHost(answer("ESTABLISHED", active=1))
     host.may_answer.clear()

@@ -53,7 +53,7 @@ class Labels:
     [("nothing", str, False), ("backends", str, False), ("everything", str, True), ("nothing", Labels, True)],
 )
 def test_a_node_takes_a_command_only_from_operators_and_from_its_own_program(monkeypatch, vouches_for, source, is_taken):
-    monkeypatch.setitem(kinds._kinds, "labels", kinds.Kind(f"{__name__}:Labels", vouches_for))  # noqa: SLF001 - to undo it
+    monkeypatch.setitem(kinds._kinds, "labels", kinds.Kind(f"{__name__}:Labels", vouches_for))
     monkeypatch.setitem(kinds.KINDS, "labels", f"{__name__}:Labels")
     with open_node(kernel=FakeKernel(), sources={"labels": source("labels:x")}) as node:
         until(lambda: node.vips() or "cannot name a program" in str(node.status()), "the source is read")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 
 
@@ -13,9 +14,11 @@ def calls_of(work) -> int:
         nonlocal count
         count += event == "call"
 
+    gc.disable()  # finalizers of earlier tests' garbage would count
     sys.setprofile(note)
     try:
         work()
     finally:
         sys.setprofile(None)
+        gc.enable()
     return count

@@ -7,6 +7,7 @@ stay.
    does not run keeps its pass.
 2. All nodes let those backends wait until a live node has a result, or none is left that could check them.
 3. When a host returns from silence, its backends wait until its daemon has said which boot this is, or seems to stay away.
+   A check that is failing by then has no old pass, so its next one counts whatever the daemon says.
 4. Only a backend that takes no connections begins to wait, and it is used all the same if its VIP has no better one.
 """
 
@@ -62,15 +63,21 @@ class Reboots:
         """They outlast the entries, which end with a lease."""
         self._waits: dict[Pair, _Wait] = {}
         self._ended: set[Pair] = set()
+        self._failed: dict[NodeId, set[Pair]] = {}
+        """The checks that were failing when a host returned, until its daemon has said which boot this is."""
 
     def follow(self, entries: Said, nodes: Nodes, previous: Decision, now: float) -> None:
         """Take in the entries ``boot/host``, and the hosts that the last decision has seen return."""
         for node, addresses in nodes.addresses.items() if previous.hosts.returned else ():
             if node in self._boots and not previous.hosts.returned.isdisjoint(addresses):
-                self._wait(self._pairs_on(addresses, previous), _Wait(node, now, is_booted=False))
+                pairs = self._pairs_on(addresses, previous)
+                self._failed[node] = {pair for pair in pairs if previous.checks.of_vips[pair].verdict is Verdict.BAD}
+                self._wait([pair for pair in pairs if pair not in self._failed[node]], _Wait(node, now, is_booted=False))
         if entries == self._seen:
             return
-        self._seen = entries
+        spoken = {node for node, value in entries.items() if value != self._seen.get(node)}
+        failed, self._seen = self._failed, entries
+        self._failed = {node: pairs for node, pairs in failed.items() if node in nodes.addresses and node not in spoken}
         self._boots = {node: boot for node, boot in self._boots.items() if node in nodes.addresses}
         for node, value in entries.items():
             boot = value.partition(b" ")[2]
@@ -79,6 +86,7 @@ class Reboots:
                 pairs = self._pairs_on(nodes.addresses.get(node, ()), previous)
                 self._wait(pairs, _Wait(node, now, is_booted=True))
                 passed = [pair for pair in pairs if previous.checks.of_vips[pair].verdict is Verdict.GOOD]
+                passed = [pair for pair in passed if pair not in failed.get(node, ())]
                 self._ended.update(passed)
                 self.to_restart = self.to_restart.union(pair for pair in passed if pair in previous.known.own_checks)
 

@@ -26,9 +26,9 @@ def in_use(node):
     return {int(row.address.rpartition(".")[2]) for row in rows if row.weight}
 
 
-async def start(cluster, directory, *backends, files=(2,)):
+async def start(cluster, directory, *backends, files=(2,), settings=SETTINGS):
     cluster.disks = directory
-    web = VIP.tcp("11.0.0.1", 80, [Backend(f"10.0.0.{number}", 80) for number in backends], SETTINGS)
+    web = VIP.tcp("11.0.0.1", 80, [Backend(f"10.0.0.{number}", 80) for number in backends], settings)
     nodes = [await cluster.start() for _ in range(3)]
     for number in files:
         nodes[number - 1].source.push([web])
@@ -125,3 +125,18 @@ async def test_a_backend_that_nobody_checks_does_not_stay_out(tmp_path, boots):
         await cluster.start_again(server)
         await trio.sleep(10)
         assert in_use(client) == {1, 2}
+
+
+@on_virtual_clock
+async def test_a_pass_that_was_earned_after_the_reboot_counts(tmp_path, boots):
+    settings = VIPSettings(check=HealthCheck("tcp", port=8008, interval_seconds=2, rise=3))
+    async with open_cluster() as cluster:
+        _, client, server, _ = await start(cluster, tmp_path, 2, 3, files=(1, 3), settings=settings)
+        await power_cut(cluster, server)
+        boots[2], cluster.silent = "second boot", set()
+        cluster.network.mend()
+        assert 2 in await seen_in_use(client, 15)
+        await cluster.start_again(server)
+        for _ in range(100):
+            await trio.sleep(0.1)
+            assert in_use(client) == {2, 3}
