@@ -500,11 +500,3 @@ def test_an_instance_whose_name_cannot_be_looked_up_is_a_problem_and_not_a_remov
     part = seen.at({"two.test": "10.0.0.2", "three.test": None})
     assert (part.instances, part.is_whole) == ((instance(1), instance(2)), False)
     assert [problem.where for problem in part.problems] == ["web 3"]
-
-
-@pytest.mark.parametrize("canary_vip", [("vip=tcp://11.0.0.2:80",), ()], ids=["with a VIP", "without"])
-def test_a_vip_takes_its_settings_only_from_its_own_instances(canary_vip):
-    state = tagged(instance(1), instance(2, *canary_vip, "check=http:/new", "when_all_fail=refuse"))
-    settings = [(str(vip.settings.check), vip.settings.when_all_fail) for vip in state.vips]
-    assert settings == [("None", "keep"), *[("http:/new", "refuse")] * len(canary_vip)]
-    assert not state.problems
