@@ -26,6 +26,7 @@ set -e
 mkdir -p /run/usr/upper /run/usr/work /run/systemd/system
 mount -t overlay overlay -o lowerdir=/usr,upperdir=/run/usr/upper,workdir=/run/usr/work /usr
 cp {root}/tests/support/stand_ins/systemctl /usr/bin/systemctl
+rm -f /usr/sbin/policy-rc.d
 rm -rf /var/lib/man-db/auto-update /var/lib/apt/lists/* /etc/minuteman /var/lib/minuteman
 sed -i /^minuteman:/d /etc/passwd /etc/group
 cp {packages}/*.deb .

@@ -130,7 +130,7 @@ def cluster(machines: Machines) -> None:
         answers(machines, name, look, *rows)
         both_answer(machines, name, ask)
     answers(machines, "web1", f"{drain} --yes")  # whoever types it is asked
-    answers(machines, "web2", look, "...", "  -> 10.0.0.6:8080 ... failed ...", "...")
+    answers(machines, "web2", look, "...", "  -> 10.0.0.6:8080 ... drained ...", "...")
 
 
 def without_a_daemon(machines: Machines) -> None:

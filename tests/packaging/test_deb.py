@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 from pathlib import Path
 
 import pytest
@@ -81,3 +82,13 @@ def test_installed_used_and_purged(package: Path, request: pytest.FixtureRequest
         "minuteman:/var/lib/minuteman",
         "gone",
     ]
+
+
+def test_each_instance_gets_its_own_call_of_the_program_that_obeys_policy(tmp_path: Path) -> None:
+    listed = "minuteman@blue.service loaded active running A\\nminuteman@red.service loaded active running B\\n"
+    for name, script in ("systemctl", f"printf '{listed}'"), ("deb-systemd-invoke", 'echo "$@"; exit 1'):
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    invoke = runpy.run_path(str(ROOT / "tools/make_deb.py"))["_INVOKE"]
+    called = run("sh", "-ec", f"PATH={tmp_path}:$PATH; {invoke} invoke_for_each_daemon stop")
+    assert called.splitlines() == [f"stop minuteman{instance}.service" for instance in ("", "@blue", "@red")]
