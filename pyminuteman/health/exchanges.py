@@ -156,6 +156,7 @@ def _first_word(reply: bytes, sent: bytes) -> str:
     word = _WORD.match(reply)
     if word is None:
         return ""
-    if word[1] in sent or any(part in word[0] for part in _LONG_PARTS.findall(sent)):
+    found, sent = word[1].lower(), sent.lower()
+    if found in sent or any(part in found for part in _LONG_PARTS.findall(sent)):
         return ""
     return word[0].decode()

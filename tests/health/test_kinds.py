@@ -207,7 +207,7 @@ async def test_tcp_sends_and_expects(address):
     ("reply", "words"),
     [
         (b"-NOAUTH Authentication required.\r\n", "the reply begins with '-NOAUTH', and does not contain '+PONG' within 1 s"),
-        (b"hushhush is wrong", "the reply does not contain '+PONG' within 1 s"),
+        (b"HUSHHUSH is wrong", "the reply does not contain '+PONG' within 1 s"),
         (b"", "no answer within 1 s"),
     ],
 )

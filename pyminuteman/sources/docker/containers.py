@@ -218,6 +218,7 @@ def read_container(answer: object) -> Container | None:
     started = text(state.get("StartedAt"))
     if not has_claims(pairs) or started.startswith(_NEVER):
         return None
+    health = table(state.get("Health"))
     return Container(
         container_id,
         text(row.get("Name")).removeprefix("/") or container_id[:12],
@@ -226,11 +227,11 @@ def read_container(answer: object) -> Container | None:
         text(host.get("NetworkMode")),
         _ports(table(config.get("ExposedPorts")), table(network.get("Ports"))),
         _places(table(network.get("Networks"))),
-        _health(table(state.get("Health"))),
+        _health(health),
         _seconds(started),
         signal_number(config.get("StopSignal")) or int(signal.SIGTERM),
         _stop_seconds(config.get("StopTimeout")),
-        undecided_seconds=_undecided_seconds(table(config.get("Healthcheck"))),
+        undecided_seconds=0.0 if _was_paused(health) else _undecided_seconds(table(config.get("Healthcheck"))),
     )
 
 
@@ -253,10 +254,14 @@ def _phase(state: Mapping[str, Any]) -> Phase:
     return Phase.ENDED  # exited, dead, removing; or restarting, which means waiting for the next start
 
 
+def _was_paused(health: Mapping[str, Any]) -> bool:
+    """A pause makes a container unhealthy until its next check, without a failure (CloseMonitorChannel in moby)."""
+    return health.get("Status") == "unhealthy" and health.get("FailingStreak") == 0
+
+
 def _health(health: Mapping[str, Any]) -> Verdict:
-    # A pause makes a container unhealthy until its next check, without a failure (CloseMonitorChannel in moby).
-    if health.get("Status") == "unhealthy" and health.get("FailingStreak") == 0:
-        return Verdict.UNKNOWN
+    if _was_paused(health):
+        return Verdict.UNKNOWN  # it keeps its last verdict. Without one, it counts as unhealthy at once.
     return {"starting": Verdict.UNKNOWN, "unhealthy": Verdict.BAD}.get(text(health.get("Status")), Verdict.GOOD)
 
 
