@@ -11,6 +11,7 @@ refuses the entry if another connection has got that port meanwhile, and then no
 
 from __future__ import annotations
 
+import ctypes
 import socket
 import struct
 from collections.abc import Iterable
@@ -28,7 +29,10 @@ from pyminuteman.host.nfnetlink import RawEndpoint
 from pyminuteman.ipvs.connections import Connection
 
 _TCP_REPAIR: Final = 19
-_RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
+_ATTACH_FILTER: Final = 26
+_WITHOUT_SYN: Final = ((0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0x06, 0, 0, 0xFFFF))
+"""Load TCP's flags; if SYN is set, drop the segment, and otherwise keep it (Documentation/networking/filter.rst)."""
+_FILTER: Final = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *line) for line in _WITHOUT_SYN))
 _TRANSLATION_SECONDS: Final = 1
 """Longer than a server takes to answer. Until then, no new connection to that server can have the same port."""
 
@@ -89,9 +93,9 @@ def _source_for(server: RawEndpoint) -> str:
 def _knock_at_server(netfilter: socket.socket, source: str, server: RawEndpoint, seen_as: RawEndpoint) -> None:
     with socket.socket(address_family(source)) as sock:
         sock.setblocking(False)
-        # A server that has closed the connection already must not see a new one. So the handshake is reset before its end.
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+        # A server that has closed the connection already must not see a new one, however long this thread stands still.
+        # Its SYN-ACK is reset when it comes after the socket is closed, or comes again.
+        sock.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HP", len(_WITHOUT_SYN), ctypes.addressof(_FILTER)))
         sock.bind((source, 0))
         netlink.ask(netfilter, nfnetlink.add_translation(sock.getsockname()[:2], server, seen_as, _TRANSLATION_SECONDS))
         with suppress(OSError):  # it is under way, or the server cannot be reached

@@ -39,7 +39,8 @@ def run(code: str) -> str:
             if "open_store" in code:  # its contact does not run here
                 warning, _, errors = errors.partition("\n")
                 assert "reaches no other member" in warning
-            assert errors.endswith("\nKeyboardInterrupt\n") if is_endless else errors == ""
+            errors = re.sub(r"(?m)^(failed_open|backend_out): .*\n", "", errors)  # nor do the examples' backends
+            assert errors.endswith("\nKeyboardInterrupt\n") if is_endless else errors == "", errors
         finally:
             program.kill()
     return first + rest

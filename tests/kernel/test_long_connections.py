@@ -5,13 +5,17 @@ import resource
 import socket
 import subprocess
 import sys
+import time
 from contextlib import ExitStack
 
 import pytest
 
 from pyminuteman.api.client import DaemonClient
+from pyminuteman.host.knocks import knock_at_servers
+from pyminuteman.ipvs.connections import Connection
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.host_namespaces import own_namespace
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -165,3 +169,19 @@ def test_a_cut_of_two_hosts_leaves_none_at_the_drained_server_and_breaks_no_othe
     assert site.minuteman(*drain).returncode == 5  # the next drain does not cut
     assert works(*again)
     site.assert_nothing_new()
+
+
+def test_a_knock_that_stalls_opens_no_connection(monkeypatch):
+    class Slow(socket.socket):
+        def __exit__(self, *_):
+            time.sleep(0.5)  # longer than the kernel delays an acknowledgement
+            self.close()
+
+    with own_namespace(), socket.create_server(("127.0.0.1", PORT)) as listener:
+        closed = Connection("TCP", "10.0.0.9", 4711, "11.0.0.1", 80, "127.0.0.1", PORT, "", 0, seen_as=("127.0.0.1", 4711))
+        monkeypatch.setattr(socket, "socket", Slow)
+        assert knock_at_servers([closed]) == ""
+        monkeypatch.undo()
+        listener.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            listener.accept()

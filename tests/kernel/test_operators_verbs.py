@@ -119,7 +119,7 @@ def test_members_and_vips(cluster: DaemonCluster) -> None:
         {cluster.address(0), cluster.address(1)},
     )
     line = minuteman(cluster, 0, "vips", "list").stdout.splitlines()[1].split()
-    assert line == [f"tcp://{VIP}:80", "2", "0", "0", VIP, "files"]
+    assert line == [f"tcp://{VIP}:80", "up", "2", "0", "0", "0", VIP, "files"]
 
 
 def test_a_weight_override_applies_on_all_nodes_and_can_be_cleared(cluster: DaemonCluster) -> None:

@@ -476,7 +476,7 @@ def test_a_routed_backend_is_ejected_by_probes_alone(site: Site) -> None:
 
 
 @pytest.mark.iptables
-def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
+def test_an_sctp_association_outlasts_a_drain_and_ends_with_a_cut(site: Site) -> None:
     port = site.new_port()
 
     def sctp(node: int) -> socket.socket:
@@ -506,8 +506,11 @@ def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
         site.vip(4)  # a later one is in the rules by now
         old = connect()
         node = int(who(old)[1])
-        site.cluster.post(HOST, "/v1/drain", {"backend": f"{site.address(node, 4)}:{port}"})
+        backend = f"{site.address(node, 4)}:{port}"
+        site.cluster.post(HOST, "/v1/drain", {"backend": backend})
         until(lambda: sum(site.weights(port)) == 1, "the kernel has the drain")
+        assert who(old) == f"n{node}"
+        site.cluster.post(HOST, "/v1/drain", {"backend": backend, "cut": True})
         old.settimeout(3)
         until(lambda: not who(old), "the association no longer reaches it")
         assert who(connect()) == f"n{FIRST + SECOND - node}"

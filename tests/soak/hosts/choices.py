@@ -21,7 +21,6 @@ VIP_OPTIONS: Final = {
     "cut_connections": (None, True),
     "slow_start": (None, 2),
     "prefer": (None, "host", "zone"),
-    "title": (None, "shop"),
 }
 BACKEND_OPTIONS: Final = {
     "weight": (None, None, 2, 5, 0),
