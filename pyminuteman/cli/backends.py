@@ -15,7 +15,7 @@ from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.addresses import format_endpoint, parse_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion
-from pyminuteman.cli.columns import Plain, aligned, author, because
+from pyminuteman.cli.columns import Plain, aligned, because
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import examples, output
@@ -181,9 +181,9 @@ def why_out(backend: Plain, now: datetime) -> str:
     if percent := backend.get("slow_start_percent"):
         words.append(f"slow start, {percent} %")
     if drain := backend["drain"]:
-        words.append(f"drained by {author(drain)} {age(drain['at'], now)} ago{because(drain['reason'])}")
+        words.append(f"drained by {drain['by']} {age(drain['at'], now)} ago{because(drain['reason'])}")
     if mark := backend.get("weight_set"):
-        words.append(f"weight {mark['weight']} set by {author(mark)} {age(mark['at'], now)} ago{because(mark['reason'])}")
+        words.append(f"weight {mark['weight']} set by {mark['by']} {age(mark['at'], now)} ago{because(mark['reason'])}")
     health = backend["health"]
     if health is not None and not health["healthy"]:
         when = "" if health["checked_at"] is None else f" {age(health['checked_at'], now)} ago"

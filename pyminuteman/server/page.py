@@ -74,7 +74,7 @@ class WebPage:
             for table, columns in self._look["columns"].items()
         }
         environment.filters |= {"value": _value, "counted": counted, "fragment": fragment, "event_mark": self._event_mark}
-        environment.filters |= {"places": _places, "word": self._vip_word, "outage_note": _outage_note, "author": _author}
+        environment.filters |= {"places": _places, "word": self._vip_word, "outage_note": _outage_note}
         return environment.from_string(self._source)
 
     def _event_mark(self, event: schema.Event) -> str:
@@ -237,12 +237,8 @@ def _backend_word(backend: schema.Backend) -> str:
     return "in" if backend.state == "in" else "idle"
 
 
-def _author(override: schema.Mark | schema.SetWeight) -> str:
-    return f"{override.by} on {override.host}" if override.host else override.by
-
-
 def _signed(override: schema.Mark | schema.SetWeight) -> str:
-    return f"{_author(override)}: {override.reason}" if override.reason else _author(override)
+    return f"{override.by}: {override.reason}" if override.reason else override.by
 
 
 def _places(vip: schema.VIP) -> str:

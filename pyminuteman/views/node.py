@@ -38,7 +38,7 @@ def lazy_list(rows: Iterator[T]) -> list[T]:
 
 def mark_view(mark: Override | None) -> schema.Mark | None:
     """An override's author, time and reason."""
-    return None if mark is None else schema.Mark(mark.by, rfc3339(mark.at), mark.reason, mark.host)
+    return None if mark is None else schema.Mark(mark.by, rfc3339(mark.at), mark.reason)
 
 
 # Status

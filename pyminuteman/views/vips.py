@@ -270,7 +270,7 @@ class _ViewBuilder:
 
 
 def _set_weight(weight: int, mark: Override) -> schema.SetWeight:
-    return schema.SetWeight(weight, mark.by, rfc3339(mark.at), mark.reason, mark.host)
+    return schema.SetWeight(weight, mark.by, rfc3339(mark.at), mark.reason)
 
 
 def _connections(counts: Sequence[Connections]) -> schema.Connections:

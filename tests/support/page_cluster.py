@@ -185,7 +185,7 @@ class PageCluster:
 
     def drain(self, index: int, by: str, reason: str) -> dict[str, Any]:
         one = self.ids[index]
-        self.drained[one] = {"by": by, "at": _time(self.now), "reason": reason, "host": self.names[self.ids[0]]}
+        self.drained[one] = {"by": by, "at": _time(self.now), "reason": reason}
         for vip in self.vips:
             for backend in vip["backends"]:
                 if backend["node"] == self.names[one]:
@@ -268,7 +268,7 @@ class PageCluster:
         drained = [
             _finding(
                 "drained",
-                f"{name} drained by {drain['by']} on {drain['host']}: {drain['reason']}",
+                f"{name} drained by {drain['by']} on {self.names[self.ids[0]]}: {drain['reason']}",
                 since=drain["at"],
                 node=name,
             )

@@ -44,7 +44,7 @@ from tests.api.double import CLOCK, DEAD, ME, NAMED, ONE, OTHER, THREE, TWO, WAL
 from tests.support.api.answers import backends, written
 
 MARK = Override("root", WALL - 1, "disk")
-MARKED = {"by": "root", "at": "2026-11-28T04:17:59.123Z", "reason": "disk", "host": ""}
+MARKED = {"by": "root", "at": "2026-11-28T04:17:59.123Z", "reason": "disk"}
 
 
 def members(seen: Observation) -> Any:

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.cli.columns import Plain, aligned, author, because
+from pyminuteman.cli.columns import Plain, aligned, because
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import out
@@ -52,7 +52,7 @@ def member_lines(members: Plain, now: datetime, *, wide: bool) -> Iterator[str]:
                 member["backends"],
                 *((member["id"], tags) if wide else ()),
                 _release(member),
-                "" if drain is None else f"by {author(drain)} {age(drain['at'], now)} ago{because(drain['reason'])}",
+                "" if drain is None else f"by {drain['by']} {age(drain['at'], now)} ago{because(drain['reason'])}",
             )
         )
     return aligned(rows)

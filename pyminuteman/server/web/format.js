@@ -49,7 +49,4 @@ export function age(seconds) {
 
 export const hostPort = (address, port) => (address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`);
 
-// Who gave a drain or a weight, and where: alice on web1
-export const author = ({ by, host }) => (host ? `${by} on ${host}` : by);
-
 export const plural = (number, one, many = `${one}s`) => `${number} ${number === 1 ? one : many}`;

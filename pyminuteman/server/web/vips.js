@@ -2,7 +2,7 @@
 // a table is made when it is opened, and curves are drawn where they are seen, so that thousands of backends cost what is on the screen.
 
 import { COLUMNS, TROUBLES, VIP_WORDS, h, keyed, mark, set, setMark, setNote, setText, takeOver, tools } from "./dom.js";
-import { author, bytes, count, natural, plural } from "./format.js";
+import { bytes, count, natural, plural } from "./format.js";
 import { fragment } from "./links.js";
 import { ROWS_FIRST, worstFirst } from "./members.js";
 import { draw, sparkline } from "./sparkline.js";
@@ -67,7 +67,7 @@ function places(vip) {
 
 const titleOf = (backend) => (backend.name ? `${addressOf(backend)} (${backend.name})` : addressOf(backend));
 
-const signed = (override) => (override.reason ? `${author(override)}: ${override.reason}` : author(override));
+const signed = (override) => (override.reason ? `${override.by}: ${override.reason}` : override.by);
 
 const reason = (backend) => {
   const parts = [backend.drain && backend.cause === "drained" ? "" : backend.reason];

@@ -205,7 +205,7 @@ def test_marks_are_told_apart_without_colour(page: Browser, serve: Serve) -> Non
     assert shapes == ["#shape-round", "#shape-triangle", "#shape-cross", "#shape-ring", "#shape-round", "#shape-question"]
     assert "1 unheard" in page.text("#graph-legend")
     assert page.run("return document.querySelectorAll('.node .badge[href]').length") == 1  # of who is drained
-    assert "drained by anna on node-1: new disk" in page.text("#vips")
+    assert "drained by anna: new disk" in page.text("#vips")
     assert page.run("return [...document.querySelectorAll('#members .mark')].every(m => m.textContent.length > 2)")
 
 
@@ -358,14 +358,14 @@ def test_the_table_tells_failed_backends_from_drained_ones(page: Browser, serve:
     cluster.fail(0, 1)
     cluster.drain(2, "alice", "new disk")
     first.update(state="held", failures=34, outcomes={"opened": 31, "failed": 600, "reset": 0, "latency_ms": None})
-    third["weight_set"] = {"weight": 3, "by": "bob", "at": first["since"], "reason": "", "host": "web2"}
+    third["weight_set"] = {"weight": 3, "by": "bob", "at": first["since"], "reason": ""}
     fourth["checked"] = False
     fifth["health"] = {"healthy": True, "reason": "", "checked_at": None}
     show(page, serve, cluster, scripts)
     assert column(page, "State") == ["failed", "drained", "in", "in", "in"]
     assert column(page, "Times failed") == ["34", "0", "0", "0", "0"]
     assert page.run("return document.querySelector('.vip td time').dateTime") == first["since"]
-    assert column(page, "Reason")[1:3] == ["drained by alice on node-1: new disk", "weight 3 set by bob on web2"]
+    assert column(page, "Reason")[1:3] == ["drained by alice: new disk", "weight 3 set by bob"]
     assert column(page, "Last check")[2:] == ["by another node", "not checked", "not yet"]
     assert column(page, "Active here")[1] == "4"  # a drained backend keeps its connections
     if scripts:

@@ -246,7 +246,7 @@ def test_the_page_lists_problems() -> None:
     assert read.row("blue")[-3:] == ["-", "1.3 ms", "not permitted"]
     assert "Host set-up: 1 of 5 steps failed" in read.text
     assert read.row("green")[1] == "synced"
-    assert read.row("node-2")[-1] == "by anna on node-1: new disk"
+    assert read.row("node-2")[-1] == "by anna: new disk"
 
 
 def test_the_page_of_a_node_that_just_started() -> None:
