@@ -113,6 +113,6 @@ async def test_a_drain_names_its_host_and_the_user_behind_sudo(tmp_path, monkeyp
         await node.set_vips([vip(1)])
         async with AsyncDaemonClient(tmp_path / "api.sock") as client:
             await client.drain(backend="10.0.1.1:80")
-        drain = (await node.vips())[0].backends[0].drain
+        drained = (await node.status()).summary.drained
     user = "alice" if os.geteuid() == 0 else getpass.getuser()  # only root may speak for another
-    assert (drain.by, drain.host) == (user, "web1")
+    assert f"drained by {user} on web1" in drained[0].text

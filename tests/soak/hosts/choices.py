@@ -50,6 +50,7 @@ FLOATING_LISTS: Final = ([], [FLOATING[0]], [FLOATING[1]], list(FLOATING))
 
 WITHOUT_A_STEP: Final = {
     "vip.framework": "It is only a part of the name.",
+    "vip.title": "It changes nothing in a kernel or on a host.",
     "backend.local": "It needs a container engine's port mapping, which the tests with Docker have.",
     "ipvs.managed": "The services of a network that is no longer managed stay, as documented.",
     "ipvs.exclude": "The services of an excluded network stay, as documented.",
