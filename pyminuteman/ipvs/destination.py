@@ -209,7 +209,7 @@ class Destination(records.Packed):
         object.__setattr__(self, "address", format_address(address[: 4 if family == IPV4 else 16]))
         object.__setattr__(self, "port", int.from_bytes(port, "big"))
         object.__setattr__(self, "weight", weight)
-        method = ForwardingMethod(forward) if forward in ForwardingMethod._value2member_map_ else forward
+        method = ForwardingMethod._value2member_map_.get(forward, forward)
         object.__setattr__(self, "forward", method)
         object.__setattr__(self, "upper_threshold", upper)
         object.__setattr__(self, "lower_threshold", lower)
