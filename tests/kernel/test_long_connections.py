@@ -136,7 +136,7 @@ def test_servers_elsewhere_on_this_host_and_in_its_container_are_reset(tmp_path,
     assert all(works(*pair) for pair in kept)
     assert sum(drain["cut"] for drain in site.cluster.ask(HOST, "/v1/drains")["drains"]) == len(cut)
     site.assert_nothing_new()
-    assert "servers are not told" not in site.cluster.log(HOST)
+    assert "servers get no reset" not in site.cluster.log(HOST)
 
 
 @ENGINES

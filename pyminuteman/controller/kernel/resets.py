@@ -122,7 +122,7 @@ class Resets:
                 self._tell(f"connections that were cut get their reset only when their clients next send: {error}")
             first_round.set()
             if error := await self._round(knock_at_servers, opened):
-                self._tell(f"servers are not told of the connections that were cut, and may keep their sessions: {error}")
+                self._tell(f"servers get no reset for the connections that were cut, and may keep their sessions: {error}")
             for pause, knocked in zip(_LATER_PAUSES_SECONDS, (opened, connections), strict=True):
                 await trio.sleep(pause)
                 await self._round(knock_at_clients, knocked)  # an error is no news now: the address of a removed VIP has gone

@@ -1,7 +1,5 @@
 """The pass of a VIP's own check ends when its backend's host boots anew."""
 
-from itertools import count
-
 import pytest
 import trio
 
@@ -60,7 +58,7 @@ def hold_checks(cluster):
 async def seen_in_use(node, seconds):
     seen = set()
     with trio.move_on_after(seconds):
-        for _ in count():
+        while True:
             seen |= in_use(node)
             await trio.sleep(0.05)
     return seen
@@ -84,8 +82,9 @@ async def test_a_rebooted_hosts_backend_waits_for_a_new_pass(tmp_path, boots, fi
         assert in_use(client) == {2, 3}
 
 
+@pytest.mark.usefixtures("boots")
 @on_virtual_clock
-async def test_a_restart_of_the_daemon_alone_keeps_the_pass(tmp_path, boots):
+async def test_a_restart_of_the_daemon_alone_keeps_the_pass(tmp_path):
     async with open_cluster() as cluster:
         web, client, server, _ = await start(cluster, tmp_path, 2, 3)
         await power_cut(cluster, server)
@@ -95,7 +94,6 @@ async def test_a_restart_of_the_daemon_alone_keeps_the_pass(tmp_path, boots):
         server = await cluster.start_again(server)
         server.source.push([web])
         assert 2 in await seen_in_use(client, 3)
-        assert boots
 
 
 @on_virtual_clock
