@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.lan import CLIENTS, DEVICE, Lan, mac_of
+from pyminuteman.api.client import DaemonClient
+from tests.support.lan import CLIENTS, DEVICE, Lan, mac_of, place
 from tests.support.network_manager import manage_device
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
@@ -190,3 +191,16 @@ def test_the_lan_decides_while_gossip_and_backends_have_a_second_network(tmp_pat
         lan.sysctl(second, "ipv4/conf/eth0/forwarding", 0)  # the backends' replies arrive there
         lan.wait_for_holder([first])
         lan.wait_for_problem(second, "net.ipv4.conf.eth0.forwarding is 0. Type: ")
+
+
+def test_the_drain_of_an_ipv6_holder_finishes_and_resets_its_clients(tmp_path):
+    with Lan(tmp_path, 2, ipv6=True) as lan:
+        lan.start(floating(lan.floating), lan.vip())
+        holder = lan.wait_until_calm()
+        with lan.connect("near") as client, DaemonClient(lan.cluster.socket(holder), timeout_seconds=PATIENCE_SECONDS) as api:
+            backend = client.recv(100).decode().split()[0]
+            api.drain(backend=place(backend, 8080))
+            with lan.drained(holder):
+                with pytest.raises(ConnectionResetError):
+                    client.recv(100)
+                api.wait_drained(backend=place(backend, 8080), timeout_seconds=30)
