@@ -350,7 +350,8 @@ class Members:
             Notify(MemberSuspect(record)),
             SetTimer(DownDue(record.id, now), now + self._config.down_after_seconds),
         ]
-        unreachable, reachable = len(self._lost_together), self.reachable_count
+        # A waiting member makes up for its lost twin, as when restarts follow faster than their failures are noticed.
+        unreachable, reachable = len(self._lost_together) - len(self._waiting), self.reachable_count
         if (
             unreachable >= max(_PARTITION_MIN, (unreachable + reachable + 1) // 3)
             and unreachable > 2 * self._partition_reported

@@ -505,6 +505,17 @@ def test_deaths_that_lie_far_apart_are_no_partition_and_hide_none() -> None:
     assert partitions(setting, range(4, 7), SETTLED + 600) == [PartitionSuspected(unreachable=3, reachable=4)]
 
 
+def test_members_whose_successors_are_waiting_are_no_partition() -> None:
+    twins = {node_id(10 + number): [make_record(number)] for number in (1, 2, 3)}
+    setting = Setting(0)
+    setting.members = Members(CONFIG, setting.active, lambda record: twins.get(record.id, []))
+    setting.link(NEIGHBOUR, START)
+    for number in (1, 2, 3, 4, 11, 12, 13):
+        setting.members.mark_reachable(make_record(number), START)
+    assert len(setting.members.waiting) == 3
+    assert partitions(setting, range(1, 4)) == []
+
+
 @pytest.mark.parametrize("is_neighbour", [False, True])
 def test_a_successor_waits_for_the_verdict_on_an_unreachable_neighbour(is_neighbour: bool) -> None:
     setting = Setting(0)
