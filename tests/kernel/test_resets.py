@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman.addresses import format_endpoint
+from pyminuteman.api.client import DaemonClient
 from pyminuteman.controller.backends.evidence.probe_records import DEAD_SECONDS
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.testing.daemon_cluster import DaemonCluster
@@ -161,6 +163,27 @@ def test_a_host_without_a_daemon_loses_its_clients_when_it_dies_and_not_before(
 
         site.cluster.namespaces.take_down([FIRST])
         expect_resets(first)
+    expect_answers(second)
+
+
+def test_a_drained_server_behind_a_silent_firewall_loses_its_clients_when_it_dies_and_not_before(
+    tmp_path: Path, stack: contextlib.ExitStack
+) -> None:
+    site = Site(tmp_path, stack, {})
+    site.describe(FIRST, SECOND)
+    site.cluster.start([HOST])
+    first, second = site.connect()
+    with contextlib.ExitStack() as rules, DaemonClient(site.cluster.socket(HOST)) as client:
+        for version in VIPS:
+            address = site.host.address(FIRST, version)
+            site.host.run(HOST, "ip", "neighbour", "flush", "to", address, "nud", "permanent")
+            client.drain(backend=format_endpoint(address, PORT))
+            rules.enter_context(site.host.firewall(FIRST, version, "INPUT -p tcp -j DROP"))
+        time.sleep(DEAD_SECONDS + 10)  # idle connections send nothing, so this is a firewall that passes only those
+    expect_answers(first)
+
+    site.cluster.namespaces.take_down([FIRST])
+    expect_resets(first)
     expect_answers(second)
 
 

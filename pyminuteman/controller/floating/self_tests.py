@@ -23,13 +23,12 @@ from pyminuteman._system.local_addresses import address_towards
 from pyminuteman.addresses import Endpoint, address_family
 from pyminuteman.controller.floating.peers import SERVICES_MAX
 from pyminuteman.controller.floating.services import FloatingService
-from pyminuteman.host.interfaces import gateways
+from pyminuteman.controller.neighbours import answers_on_link
 from pyminuteman.ipvs import Protocol, ServiceKey
 
 _CONNECT_SECONDS: Final = 1.5
 """It allows for one lost packet, which TCP repeats after a second."""
 _PAUSE_SECONDS: Final = 0.5
-_LOOK_SECONDS: Final = 0.05
 
 
 class _Answer(IntEnum):
@@ -121,11 +120,6 @@ async def _connect(place: Endpoint, *, if_refused: _Answer) -> _Answer:
 
 async def _ask_neighbour(address: str) -> _Answer:
     """Direct routing needs no more than a server's hardware address, whatever its firewall does with this host's packets."""
-    with suppress(OSError), trio.move_on_after(_CONNECT_SECONDS):
-        device, router = gateways.next_hop(address)
-        if device is not None and router is None:
-            gateways.ask(address, device)
-            while not gateways.has_answered(address, device):  # noqa: ASYNC110 - it is rare, and has a deadline
-                await trio.sleep(_LOOK_SECONDS)
-            return _Answer.HOST_IS_THERE
+    if await answers_on_link(address, _CONNECT_SECONDS):
+        return _Answer.HOST_IS_THERE
     return _Answer.NONE

@@ -10,6 +10,7 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.floating import self_tests
 from pyminuteman.controller.floating.services import FloatingService
+from pyminuteman.host.interfaces import gateways
 from pyminuteman.ipvs import ServiceKey
 
 pytestmark = pytest.mark.trio
@@ -28,7 +29,7 @@ WEB = ServiceKey.tcp("192.0.2.10", 80)
     ],
 )
 async def test_a_refusal_shows_only_that_another_host_is_there(monkeypatch, address, listens, has_working_backend, expected):
-    monkeypatch.setattr(self_tests.gateways, "next_hop", lambda _address: (None, None))
+    monkeypatch.setattr(gateways, "next_hop", lambda _address: (None, None))
     tests = self_tests.SelfTests()
     with socket.socket() as server:
         server.bind((address, 0))

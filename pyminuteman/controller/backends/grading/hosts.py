@@ -111,6 +111,7 @@ class HostStates:
         probed = dict(hosts.probed)
         for address, keys in by_host.items():
             probed[address] = self._probes.host(BackendKey(address, GOSSIP_PORT), keys, now, has_daemon=False)
+            probed[address].is_drained = all(map(self._table.is_stopped, keys))
         dead = {address: keys for address, keys in by_host.items() if probed[address].is_dead}
         return replace(hosts, probed=probed, dead={**hosts.dead, **dead}, dead_without_daemon=frozenset(chain(*dead.values())))
 

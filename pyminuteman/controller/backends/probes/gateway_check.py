@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import socket
 from dataclasses import dataclass
-from typing import Final
-
-import trio
 
 from pyminuteman.addresses import GOSSIP_PORT
 from pyminuteman.controller.backends.evidence.probe_records import Gateway
+from pyminuteman.controller.neighbours import ask_neighbour
 from pyminuteman.health.checks import CheckFailed, TCPCheck
 from pyminuteman.host.interfaces import gateways
-
-_LOOK_SECONDS: Final = 0.05
 
 
 def gateway_towards(address: str) -> Gateway | None:
@@ -38,9 +34,7 @@ class GatewayCheck:
 
     async def run(self) -> None:
         try:
-            gateways.ask(self.address, self.device)
-            while not gateways.has_answered(self.address, self.device):  # noqa: ASYNC110 - it is rare, and has a deadline
-                await trio.sleep(_LOOK_SECONDS)
+            await ask_neighbour(self.address, self.device)
         except OSError:  # its entry is static, or the kernel is older than 5.0
             await self._knock()
 

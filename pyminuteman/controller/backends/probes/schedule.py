@@ -13,7 +13,8 @@ A probe is the beginning of one TCP connection. Times are seconds of a monotonic
    ``FLAP_SECONDS`` of its return, and that while doubles each time.
 6. A host is probed at its daemon's port and, if that is silent, at one backend. A refusal is an answer.
 7. On a host without a daemon, a full queue must not pass for death. So every other probe of its backend is a bare ACK, which a
-   kernel refuses however full its queues are. A packet on an open connection is an answer too.
+   kernel refuses however full its queues are. A packet on an open connection is an answer too. A drained server may have closed
+   its port behind a firewall, so its answer to ARP counts as well. Others' does not, since a cloud may answer for a dead host.
 8. Probes of a failing backend become rarer, unless clients wait for its return because their service has no other.
 """
 
@@ -74,6 +75,10 @@ class Probe(NamedTuple):
     @property
     def asks_for_any_sign(self) -> bool:
         return isinstance(self.of, HostProbes) and not self.of.has_daemon
+
+    @property
+    def asks_link(self) -> bool:
+        return isinstance(self.of, HostProbes) and self.of.is_drained
 
     @property
     def refusal_passes(self) -> bool:

@@ -39,7 +39,7 @@ def check_of(probe: Probe) -> Check:
     if isinstance(probe.of, HostProbes) and probe.of.gateway is not None:
         return GatewayCheck(address, probe.of.gateway.device)
     if probe.asks_for_any_sign:
-        return SignOfLife(address, port, probe.is_ack)
+        return SignOfLife(address, port, probe.is_ack, probe.asks_link)
     if probe.path:
         return HTTPCheck(address=address, port=port, path=probe.path)
     return TCPCheck(address, port, probe.refusal_passes, half_open=True)
