@@ -6,6 +6,8 @@ import pytest
 import trio
 
 from pyminuteman import VIP, Backend, HealthCheck, VIPSettings, open_node
+from pyminuteman.cli.vips.options import SourceType
+from pyminuteman.cli.vips.sources import SourceSet, first_states
 from pyminuteman.sources import kinds
 from pyminuteman.sources.base import SourceState, SourceStatus, feeding
 from pyminuteman.sources.host_files import without_host_files
@@ -58,3 +60,12 @@ def test_a_node_takes_a_command_only_from_operators_and_from_its_own_program(mon
     with open_node(kernel=FakeKernel(), sources={"labels": source("labels:x")}) as node:
         until(lambda: node.vips() or "cannot name a program" in str(node.status()), "the source is read")
         assert bool(node.vips()) is is_taken
+
+
+@pytest.mark.parametrize(("vouches_for", "is_taken"), [("nothing", False), ("backends", False), ("everything", True)])
+def test_the_command_line_takes_a_command_only_from_operators(monkeypatch, capsys, vouches_for, is_taken):
+    monkeypatch.setitem(kinds._kinds, "labels", kinds.Kind(f"{__name__}:Labels", vouches_for))
+    monkeypatch.setitem(kinds.KINDS, "labels", f"{__name__}:Labels")
+    sources = SourceSet([SourceType().convert(" Labels:x", None, None)])
+    trio.run(first_states, sources, 60)
+    assert (bool(sources.claims()), "cannot name a program" in capsys.readouterr().err) == (is_taken, not is_taken)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import click
 
 from pyminuteman.addresses import canonical_address
 from pyminuteman.cli.options import Seconds, Verb
+from pyminuteman.cli.vips.sources import SourcePlace
 from pyminuteman.errors import MinutemanError
 from pyminuteman.parsing.fields import Invalid
 from pyminuteman.sources.base import Source
@@ -28,7 +28,7 @@ class SourceType(click.ParamType[Callable[[], Source]]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Callable[[], Source]:
         try:
             parse_source(str(value))
-            return partial(parse_source, str(value))
+            return SourcePlace(str(value))
         except MinutemanError as error:
             self.fail(str(error), param, ctx)
 
