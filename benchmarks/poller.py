@@ -68,7 +68,8 @@ def main(address: str, port: int, backend: str) -> None:
                 rows = kernel.statistics(key)[key].destinations
             except NoSuchService:
                 return None
-            return next((row.weight for row in rows if row.address == backend), None)
+            weights = [row.weight for row in rows if row.address == backend]
+            return sum(weights) if weights else None
 
         def is_seen(wanted: str, found: int | None) -> bool:
             return bool(found) == (wanted == "1") if wanted else found != last

@@ -70,7 +70,7 @@ async def echo_server() -> AsyncIterator[int]:
         "http://{host}/vips#token-file={token}",
         *(
             f"{kind}:http://{rest}"
-            for kind in ("consul", "etcd", "mesos", "marathon", "docker", "kubernetes")
+            for kind in ("consul", "nomad", "etcd", "mesos", "marathon", "docker", "kubernetes")
             for rest in ("me:{secret}@{host}/x", "{host}/x?token-file={token}")
         ),
         "kubernetes:{kubeconfig}",

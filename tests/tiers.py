@@ -15,6 +15,7 @@ SLOW = (
     "contracts/test_detectors", "csrc", "docs", "doctor/test_looks", "host/filter/test_packet_filter",
     "ipvs/test_drain_of_ended_connections", "kv/gossip/test_persistence", "kv/gossip/test_trio_driver",
     "membership/driver/test_trio_driver", "simulation", "sources/mesos/test_mesos_cluster", "_system/test_output",
+    "sources/nomad/test_nomad.",
 )  # fmt: skip
 """Tests that start programs, or simulate whole clusters."""
 QUICK_LOOPS = (
@@ -61,7 +62,7 @@ LENGTHY = (
     "server/web/test_live_page.", "docs/test_compose.", "docs/test_deploy.", "docs/test_migration.", "docs/test_untidy_host.",
     "examples/test_docker_example.", "kernel/test_deploy_beside_daemon.", "kernel/test_held_backends.",
     "kernel/test_ports_behind_haproxy.", "kernel/test_redis_failover.", "kernel/test_registry_restarts.", "kernel/test_soak.",
-    "kernel/test_trace.",
+    "kernel/test_trace.", "docs/test_nomad_page.",
 )  # fmt: skip
 """Files whose long tests take about a minute or more. Shorter tests in CI cover the same parts."""
 BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")
@@ -79,6 +80,7 @@ REAL_SIDES = {
     "sources/docker/test_docker.": "dockerd",
     "sources/kubernetes/test_kubernetes.": "real",
     "sources/mesos/test_mesos_cluster.": "real",
+    "sources/nomad/test_nomad.": "real",
 }
 """Suites that a double and a real server both pass, each with the parameter that stands for the server."""
 

@@ -1,4 +1,4 @@
-"""Who changes what a source reads: writes a VIP into an etcd, or into a file that is watched or served. Context managers."""
+"""Who changes what a source reads: writes a VIP into an etcd, a Nomad, or a file that is watched or served."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ import subprocess
 import sys
 import time
 from base64 import b64encode
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 from typing import Any, Protocol, Self
 
 from benchmarks.sources.documents import compact, toml_text, vip_document
 from pyminuteman.testing.etcd_server import EtcdCluster
+from tests.support.nomad import real as nomad
 
 
 class Changer(Protocol):
@@ -120,6 +121,47 @@ class Http:
         return replace_file(self._directory / "vips.json", json.dumps({"version": 1, "vip": self._vips}))
 
 
+class Nomad:
+    """One agent, and one job with 300 services. The first service has all further backends, and each change deregisters one."""
+
+    SERVICES = 300
+
+    def __init__(self, directory: Path) -> None:
+        role = nomad.server_role() | nomad.client_role("127.0.0.1", "lo")
+        self._agent = nomad.Agent("127.0.0.1", directory, role, nullcontext)
+        self._agent.prefix = "unshare", "--pid", "--fork", "--kill-child", *nomad.UNPRIVILEGED  # its task ends with it
+        self.source = f"nomad:{self._agent.url}"
+        self.connections = 0
+        """The most that the source has held before a change."""
+
+    def __enter__(self) -> Self:
+        self._agent.start()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._agent.kill()
+
+    def load(self, vips: list[dict[str, Any]]) -> None:
+        further = sum(len(vip["backend"]) for vip in vips) - self.SERVICES
+        blocks = []
+        for port, service in enumerate([*range(self.SERVICES), *[0] * further], start=8000):
+            vip = vip_document(service, 1)
+            place = {"Address": vip["backend"][0]["address"], "PortLabel": str(port)}
+            blocks.append({"Name": f"s{service}", "Tags": [f"minuteman.vip={vip['listen']}"], **place})
+        self._agent.wait_for_clients(1)
+        self._agent.ask("POST", "jobs", nomad.sleeping_job("many", blocks))
+        self._agent.wait_for("service/s0")
+        self._left = [row["ID"] for row in self._agent.ask("GET", "service/s0")]
+
+    def change(self, _vip: dict[str, Any]) -> tuple[float, float]:
+        rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
+        established = sum(row[2:4] == [f"0100007F:{nomad.PORT:04X}", "01"] for row in rows)
+        self.connections = max(self.connections, established)
+        began = time.perf_counter()
+        self._agent.ask("DELETE", f"service/s0/{self._left.pop()}")
+        return began, time.perf_counter()
+
+
 def replace_file(path: Path, text: str) -> tuple[float, float]:
     """As careful programs write. It begins when there is nothing left to do but to rename: as `mv` it is one system call."""
     new = path.with_name(f".{path.name}.new")
@@ -129,7 +171,7 @@ def replace_file(path: Path, text: str) -> tuple[float, float]:
     return began, time.perf_counter()
 
 
-CHANGERS: dict[str, type[Etcd | File | Http]] = {"etcd": Etcd, "file": File, "http": Http}
+CHANGERS: dict[str, type[Etcd | File | Http | Nomad]] = {"etcd": Etcd, "file": File, "http": Http, "nomad": Nomad}
 
 
 def documents(backends: int) -> list[dict[str, Any]]:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.poller import Poller
-from benchmarks.sources.changers import CHANGERS, Changer, documents
+from benchmarks.sources.changers import CHANGERS, Changer, Nomad, documents
 from benchmarks.sources.documents import vip_document
 from benchmarks.sources.marked import POINTS
 from pyminuteman.testing.network_namespace import fresh_network_namespace
@@ -104,6 +104,8 @@ def measure(run: Run) -> dict[str, Any]:
             raise RuntimeError(f"{run}: the process ended with status {process.returncode}")
         found: dict[str, Any] = {"said": remarks((directory / "talk").read_text())}
         found |= {"written_ms": [round((written - began) * 1e3, 3) for began, written, _ in times]}
+        if isinstance(changer, Nomad):
+            found["connections"] = changer.connections
         if poller:
             found["seen_ms"] = [round((seen - began) * 1e3, 3) for began, _, seen in times]
         if run.marked:

@@ -25,13 +25,14 @@ from benchmarks.sources.spread import spread
 from pyminuteman.etcd.messages import read_range
 from pyminuteman.parsing import text
 from pyminuteman.parsing.fields import Invalid
-from pyminuteman.sources.consul.services import assemble, read_catalog, read_instances
+from pyminuteman.sources.consul.answers import read_catalog, read_instances
 from pyminuteman.sources.document import read_document
 from pyminuteman.sources.ipvsadm_rules import read_rules
 from pyminuteman.sources.keyed import KeyedVIPs
 from pyminuteman.sources.mesos.marathon_state import MarathonState
 from pyminuteman.sources.mesos.state import MesosState
 from pyminuteman.sources.mesos.vips import vips_of
+from pyminuteman.sources.tagged_services import assemble
 from pyminuteman.vips.model import VIP
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -30,7 +30,12 @@ POINTS = {
     "decided": "planning begins",
     "applied": "the kernel has answered",
 }
-KINDS = {"etcd": "a put", "file": "a file renamed into place", "http": "a document polled every 0.1 s"}
+KINDS = {
+    "etcd": "a put",
+    "file": "a file renamed into place",
+    "http": "a document polled every 0.1 s",
+    "nomad": "a deregistration among 300 services",
+}
 
 
 def shown(found: Spread) -> str:
@@ -48,6 +53,11 @@ def latencies(data: Mapping[str, Any]) -> str:
             rows.append([*cells, number(written["median"])])
     heading = ["until the kernel has it, ms", "backends", "n", "min", "median", "p95", "max"]
     return table([*heading, "of which writing the change, median"], rows)
+
+
+def connections(data: Mapping[str, Any]) -> list[str]:
+    counts = [run["connections"] for run in data["kernel"]["runs"] if "connections" in run]
+    return [f"The source held at most {count} connections to Nomad." for count in counts]
 
 
 def parts(data: Mapping[str, Any]) -> str:
@@ -112,6 +122,7 @@ def markdown(data: Mapping[str, Any]) -> str:
                 about(data),
                 "## From a change to the kernel",
                 latencies(data),
+                *connections(data),
                 "## Where the time goes",
                 (
                     "Each column names the source, the number of backends and where it ran. "

@@ -26,6 +26,7 @@ from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
 from pyminuteman.testing.etcd_server import why_no_etcd  # noqa: E402
 from pyminuteman.testing.kernel_guest import GuestUnavailableError  # noqa: E402
+from tests.support.nomad import real as nomad  # noqa: E402
 
 RESULTS = HERE / "results"
 QUICK_INPUTS = ("mesos-agent", "marathon", "json", "toml", "rules")
@@ -90,6 +91,8 @@ def main() -> int:
     options = arguments()
     if reason := why_no_etcd():
         sys.exit(reason)
+    if not options.quick and not nomad.PROGRAM.exists():
+        sys.exit(f"there is no {nomad.PROGRAM}: tools/fetch_nomad.sh fetches it, or says why it cannot")
     began = time.perf_counter()
     stop_cleanly()
     try:

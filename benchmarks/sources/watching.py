@@ -13,10 +13,12 @@ import subprocess
 import sys
 from collections.abc import Callable
 from dataclasses import asdict
+from math import ceil
 from pathlib import Path
 from typing import Any
 
 from benchmarks.guests import failure
+from benchmarks.sources.changers import Nomad
 from benchmarks.sources.inside import Run
 from pyminuteman.testing.kernel_guest import Guest, forwarded_environment
 from pyminuteman.testing.network_namespace import why_no_host_ipvs
@@ -35,6 +37,7 @@ def runs(changes: int, *, quick: bool) -> list[Run]:
         Run("file", 1, changes),
         Run("file", MANY, changes),
         Run("http", 1, changes),
+        Run("nomad", Nomad.SERVICES + 10 * ceil(changes / 10), changes),
         Run("etcd", 1, changes, marked=True),
         Run("etcd", MANY, changes, marked=True),
         Run("file", MANY, changes, marked=True),

@@ -1,4 +1,4 @@
-"""Builds VIPs from Consul services. Pure.
+"""Builds VIPs from the services of a registry with tags: Consul or Nomad. Pure.
 
 A service becomes a VIP in one of two ways, and the first wins:
 
@@ -6,6 +6,7 @@ A service becomes a VIP in one of two ways, and the first wins:
 - **tagged**: instances carry ``minuteman.vip=tcp://198.18.0.1:80`` (or ``tcp://web:80``), and more tags for settings. Only
   instances with a VIP's tag are its backends, so a new version can move to a new VIP. The service is the VIP's principal.
 
+A VIP takes its settings from its own instances, and keeps them while those are not listed.
 Tags and not meta, because the catalog lists only tags: a VIP must not vanish when none of its instances passes its checks.
 
 An invalid tag changes nothing: known VIPs keep their settings, even if no tag names them any more, and new ones are
@@ -14,20 +15,16 @@ An invalid tag changes nothing: known VIPs keep their settings, even if no tag n
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
-from pyminuteman.sources.consul.answers import Instance
-from pyminuteman.sources.consul.answers import next_index as next_index
-from pyminuteman.sources.consul.answers import read_catalog as read_catalog
-from pyminuteman.sources.consul.answers import read_instances as read_instances
 from pyminuteman.sources.document import parse_vip, parse_vip_with, plain_without_backends
-from pyminuteman.sources.tags import FRAMEWORK as FRAMEWORK
 from pyminuteman.sources.tags import (
+    FRAMEWORK,
     SETTINGS,
     TAG_PREFIX,
     VIPS_MAX,
@@ -40,9 +37,32 @@ from pyminuteman.sources.tags import (
     vip_document,
     wrong_settings,
 )
-from pyminuteman.sources.tags import is_claimed as is_claimed
 from pyminuteman.vips.health_check import without_secrets
 from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Instance:
+    """An instance of a service that could take connections.
+
+    Attributes:
+        where: Service, id and node; used in problems and for sorting.
+        address: An IP address or a host name.
+        weight: 0 if it must get no new connections.
+        agent: Its node's IP address; empty if the node has none.
+        tags: Its ``minuteman.`` tags, without the prefix.
+        is_halted: Whether it becomes a halted backend.
+        local: Its own endpoint behind its host's port mapping, if any.
+    """
+
+    where: str
+    address: str
+    port: int
+    weight: int
+    agent: str
+    tags: frozenset[str]
+    is_halted: bool = False
+    local: str = ""
 
 
 def assemble(
@@ -53,6 +73,7 @@ def assemble(
     with_agents: bool,
     last: SourceState | None = None,
     hidden: Collection[str] = (),
+    framework_of: Callable[[str], str] = lambda _service: FRAMEWORK,
 ) -> SourceState:
     """Build the complete state.
 
@@ -63,6 +84,7 @@ def assemble(
         with_agents: Whether a backend is reachable only while its node is.
         last: The previous state.
         hidden: Services with instances that are hidden by ACLs or unresolved.
+        framework_of: Gives the framework of a service's named VIPs.
     """
     claims = _Claims(with_agents=with_agents, hidden=hidden)
     for service in sorted(mapped):
@@ -74,7 +96,7 @@ def assemble(
     for service in sorted(catalog.keys() - mapped.keys()):
         with claims.alone(service):
             tagged[service] = _ServiceTags(
-                service, own_tags(catalog[service]), instances.get(service, ()), before.get(service, ())
+                service, own_tags(catalog[service]), instances.get(service, ()), before.get(service, ()), framework_of(service)
             )
             tagged[service].reserve(claims)
     for service, tags in tagged.items():
@@ -146,14 +168,21 @@ class _Claims:
             self.unknown.add(None)
 
     def problem(self, service: str, reason: str) -> None:
-        self.problems.append(SourceProblem(f"service {service}", reason))
+        problem = SourceProblem(f"service {service}", reason)
+        if problem not in self.problems[-len(SETTINGS) :]:  # several VIPs may have the same instances
+            self.problems.append(problem)
 
 
 class _ServiceTags:
-    def __init__(self, service: str, tags: Iterable[str], instances: Sequence[Instance], before: Iterable[VIP]) -> None:
+    def __init__(
+        self, service: str, tags: Iterable[str], instances: Sequence[Instance], before: Iterable[VIP], framework: str
+    ) -> None:
         self._service = service
+        self._framework = framework
         self._tags = sorted(tags)
         self._instances = instances
+        self._unlisted = sorted(set(self._tags).difference(*(instance.tags for instance in instances)))
+        """The tags of instances that are not listed, because they fail or have just gone."""
         self._before = {vip.key: vip for vip in before}
         self._named: dict[VIPKey, set[str]] = {}
         self._unreadable: dict[str, str] = {}
@@ -162,7 +191,7 @@ class _ServiceTags:
             raise SourceError(f"its tags describe more than {VIPS_MAX} VIPs, so all are ignored")
         for tag in claiming:
             try:
-                self._named.setdefault(claimed_key(tag), set()).add(tag)
+                self._named.setdefault(claimed_key(tag, framework), set()).add(tag)
             except SourceError as error:
                 self._unreadable[tag] = str(error)
 
@@ -173,10 +202,10 @@ class _ServiceTags:
 
     def claim(self, claims: _Claims) -> None:
         """Claim the tagged VIPs, and the previous ones that an invalid tag may refer to."""
-        settings = self._settings(claims)
+        self._report_unknown_tags(claims)
         named = [key for key, tags in self._named.items() if not tags.isdisjoint(self._tags)]
         for key in sorted(named, key=lambda key: key.sort_key):
-            document = self._document(key, settings, claims)
+            document = self._document(key, self._settings(key, claims), claims)
             if document is not None:
                 claims.add(self._service, document, self._backends(key), self._service)
         unreadable = sorted(self._unreadable.keys() & set(self._tags))
@@ -190,7 +219,7 @@ class _ServiceTags:
 
     def _document(self, key: VIPKey, settings: Mapping[str, str], claims: _Claims) -> Mapping[str, object] | None:
         """Build the VIP's document. If a setting is invalid, use the previous settings, or return None without any."""
-        document = vip_document(min(self._named[key]).partition("=")[2])
+        document = vip_document(min(self._named[key]).partition("=")[2], self._framework)
         wrong = wrong_settings(document, settings)
         if not wrong:
             return document | {name: setting(name, value) for name, value in settings.items()}
@@ -218,36 +247,52 @@ class _ServiceTags:
         staying = {instance for instance in doubtful if not naming or (instance.address, instance.port) in before}
         return [instance for instance in self._instances if instance in naming or instance in staying]
 
-    def _settings(self, claims: _Claims) -> dict[str, str]:
-        """Read the settings from the tags. If instances disagree, the first wins."""
-        candidates: dict[str, list[str]] = {}
+    def _report_unknown_tags(self, claims: _Claims) -> None:
         for tag in self._tags:
             name, _, value = tag.partition("=")
-            if name in SETTINGS:
-                candidates.setdefault(name, []).append(value)
-            elif not is_claim(tag) and name != _BACKUP:
-                known = ", ".join(sorted({*SETTINGS, _BACKUP, "vip"}))
-                shown = without_secrets(tag)
-                if value and name.isidentifier():
-                    shown = f"{name}={without_secrets(value)}"
-                claims.problem(self._service, f"unknown tag {TAG_PREFIX + shown!r:.60}; valid tags are {known}")
+            if name in SETTINGS or name == _BACKUP or is_claim(tag):
+                continue
+            known = ", ".join(sorted({*SETTINGS, _BACKUP, "vip"}))
+            shown = without_secrets(tag)
+            if value and name.isidentifier():
+                shown = f"{name}={without_secrets(value)}"
+            claims.problem(self._service, f"unknown tag {TAG_PREFIX + shown!r:.60}; valid tags are {known}")
+
+    def _settings(self, key: VIPKey, claims: _Claims) -> dict[str, str]:
+        """Read a VIP's settings from the tags of its instances. If they disagree, the first wins."""
+        candidates: dict[str, dict[str, None]] = {}
+        for tags in dict.fromkeys(instance.tags for instance in self._backends(key)):
+            for name, value in _settings_in(sorted(tags)):
+                candidates.setdefault(name, {})[value] = None
         settings: dict[str, str] = {}
-        for name, values in candidates.items():
-            chosen = values[0]
-            if len(values) > 1:
-                by_instance = [
-                    tag.partition("=")[2]
-                    for instance in self._instances
-                    for tag in sorted(instance.tags)
-                    if tag.startswith(f"{name}=")
-                ]
-                chosen = next(iter(by_instance), chosen)
-                others = ", ".join(shown_value(name, value) for value in values if value != chosen)
-                claims.problem(
-                    self._service, f"its instances disagree on {name}: using {shown_value(name, chosen)}, not {others}"
-                )
+        for name, (chosen, *others) in candidates.items():
             settings[name] = chosen
+            if others:
+                shown = ", ".join(shown_value(name, value) for value in sorted(others))
+                claims.problem(
+                    self._service, f"its instances disagree on {name}: using {shown_value(name, chosen)}, not {shown}"
+                )
+        for name, value in _settings_in(self._unlisted):
+            if name not in settings and self._is_own(key, name, value):
+                settings[name] = value
         return settings
+
+    def _is_own(self, key: VIPKey, name: str, value: str) -> bool:
+        """Whether the tag of an instance that is not listed belongs to a VIP. Nothing says which VIP that instance names."""
+        before = self._before.get(key)
+        if before is None:
+            return len(self._named) == 1
+        try:
+            return parse_vip(plain_without_backends(before) | {name: setting(name, value)}, "").settings == before.settings
+        except SourceError:
+            return False
+
+
+def _settings_in(tags: Iterable[str]) -> Iterator[tuple[str, str]]:
+    for tag in tags:
+        name, _, value = tag.partition("=")
+        if name in SETTINGS:
+            yield name, value
 
 
 def _shown(tag: str) -> str:
@@ -272,6 +317,8 @@ def _with_backends(
             with suppress(InvalidVIPError):  # its row is reported
                 halted.add(Backend(instance.address, instance.port).key)
         row: dict[str, object] = {"address": instance.address, "port": instance.port, "weight": instance.weight}
+        if instance.local:
+            row["local"] = instance.local
         row |= {
             name: value or True for name, _, value in (tag.partition("=") for tag in sorted(instance.tags)) if name == _BACKUP
         }

@@ -30,7 +30,19 @@ from pyminuteman.sources.consul.source import ConsulSource
 from pyminuteman.sources.docker import listening
 from pyminuteman.sources.etcd import EtcdSource
 from pyminuteman.testing.http_double import Reply, Request
-from tests.contracts.registries import HOST, REGISTRIES, Consul, Document, Etcd, Kubernetes, Proxy, Registry, entry, send_json
+from tests.contracts.registries import (
+    HOST,
+    REGISTRIES,
+    Consul,
+    Document,
+    Etcd,
+    Kubernetes,
+    Nomad,
+    Proxy,
+    Registry,
+    entry,
+    send_json,
+)
 from tests.controller.kernel_rig import Rig
 from tests.controller.virtual_cluster import open_cluster
 from tests.sources.unix_server import collecting, serving
@@ -194,7 +206,7 @@ async def test_a_restart_of_the_registry_takes_no_backend_out_on_either_host(kin
         await keeps_its_backends(5)
 
 
-@pytest.mark.parametrize("kind", [Consul, Etcd, Kubernetes])
+@pytest.mark.parametrize("kind", [Consul, Nomad, Etcd, Kubernetes])
 @on_virtual_clock
 async def test_a_restore_that_breaks_no_connection_is_noticed(kind, tmp_path) -> None:
     async with reading(kind(), tmp_path) as read:

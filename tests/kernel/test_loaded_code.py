@@ -71,6 +71,7 @@ UNUSED = {
     "pyminuteman.kv.etcd",
     "pyminuteman.node.parts.fake_checks",
     "pyminuteman.sources.consul",
+    "pyminuteman.sources.nomad",
     "pyminuteman.sources.docker",
     "pyminuteman.sources.kubernetes",
     "pyminuteman.sources.mesos",

@@ -33,7 +33,7 @@ from tests.support.waiting import until_async
 
 MARKS = ("hush", "4711")
 SIGNS = ["", *"@@@//??##::,,&= '\"\\[]%;+!$é", "%40", "//", "@127.0.0.1:1/", "@[::1]:1/"]
-KINDS = ("consul", "etcd", "mesos", "marathon", "docker", "kubernetes")
+KINDS = ("consul", "nomad", "etcd", "mesos", "marathon", "docker", "kubernetes")
 PLACES = [
     *(f"{scheme}://{{login}}@{{host}}/vips" for scheme in ("http", "HTTPS", "htp")),
     "http://{host}/vips?token={secret}",

@@ -18,14 +18,17 @@ from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import Result
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.consul.services import assemble, read_catalog, read_instances
+from pyminuteman.sources.consul.answers import read_catalog, read_instances
 from pyminuteman.sources.docker.vips import HostNetwork
 from pyminuteman.sources.document import read_document, read_json
 from pyminuteman.sources.file import read_text_as
 from pyminuteman.sources.keyed import KeyedVIPs
 from pyminuteman.sources.mesos.state import MesosState
 from pyminuteman.sources.mesos.vips import vips_of
+from pyminuteman.sources.nomad.answers import Service, read_registrations
+from pyminuteman.sources.nomad.services import Services
 from pyminuteman.sources.push import PushSource
+from pyminuteman.sources.tagged_services import assemble
 from pyminuteman.vips.policy import Policy
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.controller.virtual_cluster import POLICY, open_cluster
@@ -60,6 +63,16 @@ def consul(*items, last=None):
         service = {"ID": "i", "Service": f"s{port}", "Address": "10.0.0.5", "Port": port, "Tags": tags}
         instances[f"s{port}"], _ = read_instances([{"Node": {"Node": "n"}, "Checks": [], "Service": service}])
     return assemble({}, read_catalog(catalog), instances, with_agents=False, last=last)
+
+
+def nomad(*items):
+    reading, services = {}, Services()
+    for address, port, settings in items:
+        tags = [f"{key}={value}" for key, value in labels(address, settings).items()]
+        listed = {"ID": "i", "AllocID": "a", "CreateIndex": 1, "Address": "10.0.0.5", "Port": port, "Tags": tags}
+        reading[Service("default", f"s{port}")] = read_registrations([listed])
+    services.update(reading, {}, 0)
+    return services.state(0)
 
 
 def row(address, port, settings):
@@ -115,7 +128,7 @@ def kubernetes(*items):
     return kubernetes_objects.state_of(*map(kubernetes_objects.as_stored, objects))
 
 
-WITH_SETTINGS = [docker, consul, pushed_or_polled, etcd]
+WITH_SETTINGS = [docker, consul, nomad, pushed_or_polled, etcd]
 
 
 def odd_texts(rng):

@@ -56,7 +56,7 @@ def trust_in(source):
         *((f"{kind}:x", (True, True, True)) for kind in ("file", "ipvsadm", "push")),
         *((f"{kind}:x", (True, True, False)) for kind in ("http", "https", "etcd")),
         *((f"{kind}:x", (True, False, False)) for kind in ("mesos", "marathon", "docker")),
-        *((f"{kind}:x", (False, False, False)) for kind in ("consul", "kubernetes")),
+        *((f"{kind}:x", (False, False, False)) for kind in ("consul", "nomad", "kubernetes")),
         ("the program's own", (True, True, False)),
     ],
 )

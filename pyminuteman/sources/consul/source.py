@@ -42,10 +42,10 @@ from pyminuteman.sources.consul.audit import audit
 from pyminuteman.sources.consul.halted import HaltedInstances
 from pyminuteman.sources.consul.options import CONSISTENCIES, WAIT_MAX_SECONDS, ConsulOptions
 from pyminuteman.sources.consul.queries import Queries, Query
-from pyminuteman.sources.consul.services import assemble
 from pyminuteman.sources.host_names.address_cache import HostAddresses
 from pyminuteman.sources.host_names.this_host import ThisHost
 from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.tagged_services import assemble
 from pyminuteman.sources.tags import is_claimed
 
 SERVICES_MAX: Final = 128

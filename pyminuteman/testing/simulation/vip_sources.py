@@ -15,11 +15,11 @@ from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.claims.sources import REPORT_AFTER_SECONDS
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.consul.answers import VisibleInstances, read_failing, read_instances
-from pyminuteman.sources.consul.services import assemble
 from pyminuteman.sources.keyed import KeyedVIPs
 from pyminuteman.sources.mesos.marathon_state import MarathonState
 from pyminuteman.sources.mesos.tasks import TaskMemory
 from pyminuteman.sources.mesos.vips import vips_of
+from pyminuteman.sources.tagged_services import assemble
 from pyminuteman.vips.model import BackendKey, VIPKey
 
 _FIRST_CHECK_SECONDS: Final = 5.0

@@ -500,3 +500,35 @@ def test_an_instance_whose_name_cannot_be_looked_up_is_a_problem_and_not_a_remov
     part = seen.at({"two.test": "10.0.0.2", "three.test": None})
     assert (part.instances, part.is_whole) == ((instance(1), instance(2)), False)
     assert [problem.where for problem in part.problems] == ["web 3"]
+
+
+PRODUCTION, CANARY = "vip=tcp://11.0.0.1:80", "vip=tcp://11.0.0.2:80"
+OF_CANARY = "check=http:/new", "when_all_fail=refuse"
+
+
+def checks_in(state):
+    return [(str(vip.settings.check), vip.settings.when_all_fail) for vip in state.vips]
+
+
+@pytest.mark.parametrize("canary_vip", [(CANARY,), ()], ids=["with a VIP", "without"])
+def test_a_vip_takes_its_settings_only_from_its_own_instances(canary_vip):
+    state = tagged(instance(1), instance(2, *canary_vip, *OF_CANARY))
+    assert checks_in(state) == [("None", "keep"), *[("http:/new", "refuse")] * len(canary_vip)]
+    assert not state.problems
+
+
+@pytest.mark.parametrize("canary_vip", [(CANARY,), ()], ids=["with a VIP", "without"])
+@pytest.mark.parametrize("passing", [(), (0,), (1,), (2,), (0, 1), (1, 2)])
+def test_instances_that_fail_change_the_settings_of_no_vip(canary_vip, passing):
+    instances = [instance(1, PRODUCTION, "check=http:/old"), instance(2), instance(3, *canary_vip, *OF_CANARY)]
+    catalog = {"web": {f"minuteman.{tag}" for listed in instances for tag in listed.tags}}
+    first = state = tagged(*instances)
+    for _ in range(2):
+        state = assemble({}, catalog, {"web": [instances[at] for at in passing]}, with_agents=False, last=state)
+        assert (checks_in(state), state.problems) == (checks_in(first), ())
+
+
+def test_a_setting_goes_with_its_last_tag_and_an_invalid_tag_of_a_failing_instance_changes_nothing():
+    before = tagged(instance(1, PRODUCTION, *OF_CANARY))
+    catalog = {"web": {f"minuteman.{PRODUCTION}", "minuteman.when_all_fail=never"}}
+    assert checks_in(assemble({}, catalog, {"web": [instance(1)]}, with_agents=False, last=before)) == [("None", "keep")]

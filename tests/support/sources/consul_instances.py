@@ -5,10 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.consul.services import (
-    Instance,
-    assemble,
-)
+from pyminuteman.sources.tagged_services import Instance, assemble
 
 
 def instance(number: int, *tags: str, **changes: Any) -> Instance:

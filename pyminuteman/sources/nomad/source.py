@@ -1,0 +1,267 @@
+"""Follows Nomad's registry over at most five connections, because an agent allows an address only 100.
+
+1. One blocking query for the list of services says that something has changed, and the events say what. All services are read
+   again after a failure, after a change without an event, and within a minute of any change.
+2. Only the leader is asked. A server that has restarted replays old states, and may claim to know its leader meanwhile.
+3. A token without rights gets an empty list with index 0, and a narrow one a shorter list without a warning. So a service that
+   has left the list is asked for, and stays as it was if that is refused.
+4. While Nomad cannot be read, the state does not change at all.
+
+Needs httpx2, from the extra ``sources``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from http import HTTPStatus
+from math import inf
+from random import Random
+from typing import Any, Final, NoReturn, TypeVar
+from urllib.parse import quote
+
+import trio
+
+from pyminuteman._util.nurseries import open_background
+from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
+from pyminuteman.sources.backoff import Backoff
+from pyminuteman.sources.base import LatestState, Source, SourceError, SourceProblem, SourceState, SourceStatus, feeding
+from pyminuteman.sources.nomad import answers
+from pyminuteman.sources.nomad.answers import Allocation, Registration, Service
+from pyminuteman.sources.nomad.events import Events
+from pyminuteman.sources.nomad.services import Services
+from pyminuteman.sources.options import SourceSpec
+
+_T = TypeVar("_T")
+
+_WAIT_SECONDS: Final = 45.0
+"""It bounds how long a stalled proxy, a lost leader or a restore goes unnoticed."""
+_RETRY_SECONDS: Final = 10.0
+_STARTING_SECONDS: Final = 0.5
+_AUDIT_SECONDS: Final = 60.0
+_PAUSE_SECONDS: Final = 0.05
+_READERS: Final = 4
+_BATCH: Final = 32
+"""A reading of all services takes so many at a time, so that a change need not wait for its end."""
+_ANSWER_MAX_BYTES: Final = 64 << 20
+_BACKOFF: Final = Backoff(1.0, 10.0)
+_NEEDS: Final = "give the source a token-file with a valid token that has read-job"
+_NO_EVENTS: Final = SourceProblem(
+    "events",
+    "Nomad refuses them, so every change makes the source read all services. "
+    "Give the token read-job in every namespace, or set the option namespace",
+)
+
+
+class NomadSource:
+    """A source that watches the services of one namespace, or of all."""
+
+    def __init__(self, base_url: str, http: HttpOptions | None = None, *, namespace: str = "*", region: str = "") -> None:
+        self.name = f"nomad:{without_secrets(base_url)}"
+        self.status = SourceStatus(counters={"queries": 0, "readings": 0, "failures": 0, "states": 0})
+        self._base_url = base_url
+        self._http = http
+        self._query = {"namespace": namespace}
+        if region:
+            self._query["region"] = region
+        self._services = Services()
+        self._random = Random()  # noqa: S311 - for jitter
+
+    @asynccontextmanager
+    async def states(self) -> AsyncIterator[AsyncIterator[SourceState]]:
+        async with HttpClient(self._base_url, self._http) as client, feeding(partial(self._run, client)) as states:
+            yield states
+
+    async def _run(self, client: HttpClient, latest: LatestState) -> NoReturn:
+        while True:
+            events = Events(client, self._query)
+            try:
+                async with open_background() as nursery:
+                    nursery.start_soon(events.follow, self._random)
+                    await _Run(_Api(client, self._query, self.status), events, self._services, self.status).follow(latest)
+            except (HttpError, SourceError) as error:
+                self.status.counters["failures"] += 1
+                self.status.failed(trio.current_time(), _reason(error))
+            await trio.sleep(_BACKOFF.wait_seconds(self.status.failures, self._random))
+
+
+def from_spec(spec: SourceSpec) -> Source:
+    """``nomad:http://127.0.0.1:4646``, with the options ``namespace``, ``region`` and those of HTTP."""
+    return NomadSource(spec.url(), spec.http(), namespace=spec.text("namespace") or "*", region=spec.text("region"))
+
+
+def _reason(error: HttpError | SourceError) -> str:
+    if isinstance(error, HttpError) and error.status == HTTPStatus.FORBIDDEN:
+        return f"{error}; {_NEEDS}"
+    return str(error)
+
+
+class _Api:
+    """Nomad's HTTP API. Every call raises HttpError or SourceError."""
+
+    def __init__(self, client: HttpClient, query: Mapping[str, str], status: SourceStatus) -> None:
+        self._client = client
+        self._query = query
+        self._status = status
+
+    async def services(self, index: int, wait_seconds: float) -> tuple[frozenset[Service], int]:
+        """Wait for an index above this one. Nomad adds up to a sixteenth to the time (api-docs, "Blocking Queries")."""
+        query = {"index": str(index), "wait": f"{wait_seconds:.3f}s"} if wait_seconds else {}
+        return await self._get("/v1/services", query, answers.read_services, wait_seconds * 17 / 16)
+
+    async def registrations(self, service: Service) -> tuple[Registration, ...]:
+        path = f"/v1/service/{quote(service.name, safe='')}"
+        return (await self._get(path, {"namespace": service.namespace}, answers.read_registrations))[0]
+
+    async def allocation(self, name: str, service: Service) -> Allocation:
+        path = f"/v1/allocation/{quote(name, safe='')}"
+        try:
+            return (await self._get(path, {"namespace": service.namespace}, answers.read_allocation))[0]
+        except HttpError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+        return Allocation(is_lost=True, mappings={})  # as after a restore
+
+    async def _get(
+        self, path: str, query: Mapping[str, str], read: Callable[[Any], _T], wait_seconds: float = 0.0
+    ) -> tuple[_T, int]:
+        self._status.counters["queries"] += 1
+        timeout = wait_seconds + self._client.options.timeout_seconds
+        async with self._client.stream("GET", path, query={**self._query, **query}, timeout_seconds=timeout) as response:
+            body = await response.read(_ANSWER_MAX_BYTES)
+        try:
+            found, index = read(json.loads(body)), int(response.headers["x-nomad-index"])
+        except answers.MALFORMED:
+            raise SourceError(f"the answer to {path} is not understood; is this a Nomad agent?") from None
+        if not index:
+            raise SourceError(f"Nomad shows this source no namespace; {_NEEDS}")
+        return found, index
+
+
+class _Run:
+    """Follows Nomad until its first failure."""
+
+    def __init__(self, api: _Api, events: Events, services: Services, status: SourceStatus) -> None:
+        self._api = api
+        self._events = events
+        self._services = services
+        self._status = status
+        self._index = 0
+        self._namespaces: set[str] = set()
+        self._backlog: list[Service] = []
+        self._audit_at = inf
+        self._unread: dict[Service, str] = {}
+        """The services that could not be read, with the reason."""
+        self._incomplete: dict[Service, str] = {}
+        """Those with an allocation that could not be read."""
+
+    async def follow(self, latest: LatestState) -> NoReturn:
+        with trio.move_on_after(_RETRY_SECONDS):  # the first state must say whether the token is narrow
+            await self._events.has_begun.wait()
+        while True:
+            listed, index = await self._api.services(self._index, self._wait_seconds())
+            await self._read(await self._stale(listed, index))
+            self._index = index
+            self._status.counters["states"] += latest.put(self._state())
+            if self._unread:
+                service = min(self._unread)
+                self._status.failed(trio.current_time(), f"service {service}: {self._unread[service]}")
+            else:
+                self._status.good(trio.current_time())
+            await trio.sleep(_PAUSE_SECONDS)
+
+    def _wait_seconds(self) -> float:
+        """Nothing but a change of a registration wakes the query."""
+        if not self._index or self._backlog:
+            return 0.0
+        if self._services.starting():
+            return _STARTING_SECONDS
+        longest = _WAIT_SECONDS
+        if self._unread or self._incomplete or self._events.is_refused:
+            longest = _RETRY_SECONDS
+        return max(_PAUSE_SECONDS, min(longest, min(self._audit_at, self._services.due) - trio.current_time()))
+
+    async def _stale(self, listed: frozenset[Service], index: int) -> set[Service]:
+        """The services to read now."""
+        now, namespaces = trio.current_time(), {service.namespace for service in listed}
+        has_new_namespace = not namespaces <= self._namespaces
+        self._namespaces |= namespaces
+        if not self._index:
+            return set(listed | self._services.registrations.keys())
+        # A stream covers the namespaces that existed at its start (validateACL in nomad/event_endpoint.go).
+        if has_new_namespace or index < self._index:
+            self._events.reopen()
+            self._audit_at = now
+        elif index > self._index:
+            is_explained = await self._events.explain(index)
+            self._audit_at = min(self._audit_at, now + _AUDIT_SECONDS) if is_explained else now
+        stale = self._events.take_changed(index) & listed
+        stale |= listed ^ self._services.registrations.keys()
+        stale |= self._unread.keys() | self._incomplete.keys() | self._services.starting()
+        if self._events.has_missed or now >= self._audit_at:
+            self._status.counters["readings"] += 1
+            self._backlog = list(dict.fromkeys([*self._backlog, *sorted(listed - stale)]))
+            self._audit_at, self._events.has_missed = inf, False
+        stale.update(self._backlog[:_BATCH])
+        del self._backlog[:_BATCH]
+        return stale
+
+    async def _read(self, stale: Iterable[Service]) -> None:
+        reading: dict[Service, tuple[Registration, ...]] = {}
+        allocations: dict[str, Allocation] = {}
+        self._unread, self._incomplete = {}, {}
+
+        async def read_service(service: Service) -> None:
+            try:
+                reading[service] = await self._api.registrations(service)
+            except (HttpError, SourceError) as error:
+                if isinstance(error, HttpError) and error.status != HTTPStatus.FORBIDDEN:
+                    raise
+                self._unread[service] = _reason(error)
+
+        async def read_allocation(name: str) -> None:
+            try:
+                allocations[name] = await self._api.allocation(name, asked[name])
+            except (HttpError, SourceError) as error:
+                if isinstance(error, HttpError) and error.status is None:
+                    raise
+                self._incomplete[asked[name]] = _reason(error)
+
+        await _for_each(stale, read_service)
+        asked = self._services.to_ask(reading)
+        await _for_each(asked, read_allocation)
+        self._services.update(reading, allocations, trio.current_time())
+
+    def _state(self) -> SourceState:
+        state = self._services.state(trio.current_time())
+        problems = list(state.problems)
+        for reasons, outcome in (self._unread, "it stays as it was"), (self._incomplete, "its own host may not reach it"):
+            problems += [SourceProblem(f"service {service}", f"{reason}; {outcome}") for service, reason in reasons.items()]
+        if self._events.is_refused:
+            problems.append(_NO_EVENTS)
+        # After a restart, the VIPs of what the token cannot see must stay as well.
+        is_partial = self._events.is_refused or bool(self._unread)
+        return replace(state, problems=tuple(sorted(problems)), unknown=state.unknown | ({None} if is_partial else set()))
+
+
+async def _for_each(items: Iterable[_T], read: Callable[[_T], Awaitable[None]]) -> None:
+    """Read a few at a time, and raise the first error."""
+    queue = iter(items)
+    errors: list[HttpError | SourceError] = []
+
+    async def reader() -> None:
+        try:
+            for item in queue:
+                await read(item)
+        except (HttpError, SourceError) as error:
+            errors.append(error)
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(_READERS):
+            nursery.start_soon(reader)
+    if errors:
+        raise errors[0]

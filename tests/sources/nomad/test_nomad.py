@@ -1,0 +1,228 @@
+"""The source follows a double and a real Nomad alike."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import ExitStack, contextmanager
+
+import pytest
+import trio
+
+from pyminuteman.sources.backoff import Backoff
+from pyminuteman.sources.nomad import events, services
+from pyminuteman.sources.nomad import source as nomad_source
+from pyminuteman.sources.options import parse_source
+from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces
+from pyminuteman.testing.http_double import open_http_double
+from tests.support.nomad.double import NomadDouble
+from tests.support.nomad.real import real_nomad
+from tests.support.tools import needs
+from tests.support.waiting import until
+
+WEB = {"web": ["minuteman.vip=tcp://web:80"]}
+SHARED = "minuteman.vip=tcp://11.0.0.1:80"
+
+
+@contextmanager
+def in_thread(run):
+    """Runs a coroutine function on a loop of its own, in the calling thread's network namespace."""
+    is_over = threading.Event()
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run)
+            await trio.to_thread.run_sync(is_over.wait)
+            nursery.cancel_scope.cancel()
+
+    thread = threading.Thread(target=trio.run, args=(main,))
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+
+
+class Reader:
+    def __init__(self, place):
+        self.source, self.states = parse_source(place), []
+        self.status = self.source.status
+
+    async def run(self):
+        async with self.source.states() as states:
+            async for state in states:
+                self.states.append(state)
+
+    def vips(self, state=None):
+        """The backends in use, by VIP."""
+        vips = (state or self.states[-1]).vips
+        return {str(vip.key.host): {str(backend.key) for backend in vip.backends if backend.weight} for vip in vips}
+
+    def has(self, expected):
+        until(lambda: self.states and self.vips() == expected, lambda: f"{self.states[-1:]} {self.status} is {expected}")
+
+    def says(self, text):
+        def said():
+            return f"{self.status.reason} {[state.problems for state in self.states[-1:]]}"
+
+        until(lambda: text in said(), said)
+
+    def is_quiet(self):
+        until(lambda: self.states and not self.states[-1].problems and not self.status.failures, lambda: str(self.status))
+
+    def halted(self):
+        vips = (vip for state in self.states for vip in state.vips)
+        return {str(backend.key) for vip in vips for backend in vip.backends if backend.is_halted}
+
+
+@pytest.fixture(params=["double", pytest.param("real", marks=needs(why_no_cluster_namespaces()))])
+def nomad(request, tmp_path):
+    if request.param == "real":
+        with real_nomad(tmp_path) as real:
+            yield real
+        return
+    double = NomadDouble()
+
+    async def serve():
+        async with open_http_double(double.answer) as server:
+            double.url = server.url
+            await trio.sleep_forever()
+
+    with in_thread(serve):
+        until(lambda: double.url)
+        yield double
+
+
+@pytest.fixture
+def read(nomad, tmp_path, monkeypatch):
+    for module in (nomad_source, events):
+        monkeypatch.setattr(module, "_BACKOFF", Backoff(0.1, 0.1))
+    for name in ("_WAIT_SECONDS", "_RETRY_SECONDS"):
+        monkeypatch.setattr(nomad_source, name, 0.2)
+    for name in ("_HALTED_SECONDS", "_MANY_HALTED_SECONDS"):
+        monkeypatch.setattr(services, name, 0.2)
+    (tmp_path / "token").write_text(nomad.token)
+
+    def start(options=f"token-file={tmp_path}/token"):
+        reader = Reader(f"nomad:{nomad.url}?{options}")
+        stack.enter_context(in_thread(reader.run))
+        return reader
+
+    with ExitStack() as stack:
+        yield start
+
+
+def test_a_job_is_followed_until_it_stops_and_then_its_vip_stays_empty(nomad, read):
+    reader = read()
+    reader.has({})
+    nomad.run("plain", {"plain": ["other"]})
+    for count in (1, 3):  # the first instance is updated in place
+        nomad.run("web", {"web": [*WEB["web"], "minuteman.check=http:/health"]}, count=count)
+        reader.has({"web@default.nomad": nomad.endpoints("web")})
+    (vip,), stopped = reader.states[-1].vips, nomad.endpoints("web")
+    assert (vip.principal, str(vip.settings.check)) == ("default", "http:/health")
+
+    nomad.stop("web")
+    until(lambda: reader.states[-1].vips == (vip.with_backends(()),))
+    assert reader.halted() == stopped
+    assert not any(state.problems or state.unknown for state in reader.states)
+
+
+def test_the_last_instances_of_a_lost_client_stay_in_use(nomad, read):
+    nomad.run("web", WEB, count=2)
+    reader, expected = read(), {"web@default.nomad": nomad.endpoints("web")}
+    reader.has(expected)
+    nomad.lose_client()
+    until(lambda: not reader.source._services.registrations)
+    queries = reader.status.counters["queries"]
+    until(lambda: reader.status.counters["queries"] > queries + 2)
+    assert list(map(reader.vips, reader.states)) == [expected]
+
+
+def test_no_job_takes_the_vip_of_another_namespace(nomad, read):
+    nomad.run("web", {"web": [*WEB["web"], SHARED]}, namespace="shop")
+    reader, of_shop = read(), nomad.endpoints("web", "shop")
+    reader.has({"web@shop.nomad": of_shop, "11.0.0.1": of_shop})
+    nomad.run("web", {"web": [SHARED, *WEB["web"], "minuteman.vip=tcp://web.shop:80"]}, namespace="abroad")
+    others = dict.fromkeys(("web@abroad.nomad", "web.shop@abroad.nomad"), nomad.endpoints("web", "abroad"))
+    reader.has({"web@shop.nomad": of_shop, "11.0.0.1": of_shop, **others})
+    reader.says("already belongs to service shop/web")
+
+    nomad.stop("web", "shop")
+    reader.has({"web@shop.nomad": set(), "11.0.0.1": set(), **others})
+    nomad.run("web", {"web": [SHARED]}, namespace="shop")
+    until(lambda: reader.vips()["11.0.0.1"] == nomad.endpoints("web", "shop"))
+    assert {vip.principal for state in reader.states for vip in state.vips if vip.key.host == "11.0.0.1"} == {"shop"}
+
+
+def test_a_bad_tag_affects_only_its_service(nomad, read):
+    nomad.run("web", WEB)
+    nomad.run("odd", {"odd": [SHARED]})
+    reader, expected = read(), {"web@default.nomad": nomad.endpoints("web"), "11.0.0.1": nomad.endpoints("odd")}
+    reader.has(expected)
+    for tags, problem in (
+        ([SHARED, "minuteman.check=exec:/bin/true"], "a program"),
+        (["minuteman.vip=tcp:/11.0.0.1"], "the form"),
+    ):
+        nomad.run("odd", {"odd": tags})
+        reader.says(problem)
+    assert all(reader.vips(state) == expected for state in reader.states)
+    assert not any(vip.settings.check for state in reader.states for vip in state.vips)
+
+
+def test_missing_rights_and_a_dead_server_are_reported_and_remove_nothing(nomad, read, tmp_path):
+    nomad.run("web", WEB)
+    nomad.run("web", WEB, namespace="shop")
+    expected = {f"web@{namespace}.nomad": nomad.endpoints("web", namespace) for namespace in ("default", "shop")}
+    reader = read()
+    reader.has(expected)
+    for namespaces, cause in (("default",), "service shop/web"), ((), "no namespace"):
+        nomad.allow(*namespaces)
+        reader.says(cause)
+        reader.says("read-job")
+        nomad.allow("*")
+        reader.is_quiet()
+    (tmp_path / "token").write_text("11111111-1111-4111-8111-111111111111")
+    reader.says("a valid token")
+    (tmp_path / "token").write_text(nomad.token)
+    reader.is_quiet()
+    with nomad.without_server():
+        until(lambda: reader.status.failures)
+    reader.is_quiet()
+    assert all(reader.vips(state) == expected for state in reader.states)
+
+
+def test_a_token_for_one_namespace_needs_the_option(nomad, read, tmp_path):
+    nomad.run("web", WEB)
+    nomad.run("web", WEB, namespace="shop")
+    nomad.allow("shop")
+    without_token, narrow, named = read(""), read(), read(f"token-file={tmp_path}/token&namespace=shop")
+    without_token.says("no namespace")
+    narrow.says("set the option namespace")
+    nomad.run("web", WEB, namespace="shop", count=2)
+    for reader in (narrow, named):
+        reader.has({"web@shop.nomad": nomad.endpoints("web", "shop")})
+    stopped = nomad.endpoints("web", "shop")
+    nomad.stop("web", "shop")
+    until(lambda: narrow.halted() == stopped, "a stop is known without events too")
+    assert not without_token.states
+    assert (narrow.states[-1].unknown, named.states[-1].unknown, named.states[-1].problems) == ({None}, set(), ())
+
+
+def test_a_change_among_many_services_reads_only_its_own_and_their_stop_is_known(nomad, read):
+    many = {f"s{number}": [f"minuteman.vip=tcp://s{number}:80"] for number in range(120)}  # Nomad buffers 100 events
+    nomad.run("many", many)
+    reader = read()
+    until(lambda: reader.states and len(reader.vips()) == len(many))
+    nomad.run("web", WEB, namespace="new")  # the first stream does not cover it
+    reader.has(reader.vips() | {"web@new.nomad": nomad.endpoints("web", "new")})
+
+    def is_cheap(count):
+        readings = reader.status.counters["readings"]
+        nomad.run("web", WEB, namespace="new", count=count)
+        until(lambda: reader.vips()["web@new.nomad"] == nomad.endpoints("web", "new"))
+        return reader.status.counters["readings"] == readings
+
+    assert any(map(is_cheap, range(2, 7)))  # on a busy machine, an event may come too late
+    nomad.stop("many")
+    until(lambda: [name for name, backends in reader.vips().items() if backends] == ["web@new.nomad"])

@@ -1,0 +1,149 @@
+"""What becomes of instances and their VIPs over time, and of faults that a real Nomad does not have on demand."""
+
+import pytest
+import trio
+
+from pyminuteman.sources.nomad.answers import (
+    Allocation,
+    Registration,
+    Service,
+    read_allocation,
+    read_events,
+    read_registrations,
+)
+from pyminuteman.sources.nomad.services import KEPT_SECONDS, Services
+from pyminuteman.sources.nomad.source import NomadSource
+from tests.sources.unix_server import collecting, serving
+from tests.support.nomad.double import HOST, NomadDouble, allocation
+from tests.support.virtual_time import on_virtual_clock
+
+WEB, OTHER = Service("default", "web"), Service("default", "other")
+PRODUCTION, CANARY = "vip=tcp://web:80", "vip=tcp://canary:80"
+RUNNING, LOST, STARTING = Allocation(False, {}), Allocation(True, {}), Allocation(False, None)
+
+
+def row(port, *tags):
+    return Registration(f"a{port}", HOST, port, frozenset(tags or [PRODUCTION]))
+
+
+def tell(services, now, reading, **allocations):
+    services.update(reading, {name: allocations.get(name, RUNNING) for name in services.to_ask(reading)}, now)
+    return weights(services, now)
+
+
+def weights(services, now):
+    state = services.state(now)
+    assert not state.problems
+    return {vip.key.host.label: {backend.port: backend.weight for backend in vip.backends} for vip in state.vips}
+
+
+@pytest.fixture
+def services():
+    known = Services()
+    tell(known, 0, {WEB: [row(1), row(2)]})
+    return known
+
+
+def test_a_stopped_instance_is_halted_for_two_seconds(services):
+    assert tell(services, 10, {WEB: [row(2)]}) == {"web": {1: 0, 2: 1}}
+    assert (services.due, weights(services, 12)) == (12, {"web": {2: 1}})
+
+
+def test_a_stop_of_most_instances_is_shown_for_longer_and_their_vip_stays_for_five_minutes(services):
+    tell(services, 10, {WEB: []})
+    assert [weights(services, now) for now in (39, 40, 309, 310)] == [{"web": {1: 0, 2: 0}}, {"web": {}}, {"web": {}}, {}]
+
+
+def test_lost_instances_stay_only_while_they_are_the_last(services):
+    assert tell(services, 10, {WEB: [row(2)]}, a1=LOST) == {"web": {2: 1}}
+    assert tell(services, 11, {WEB: [row(9, CANARY)]}, a2=LOST) == {"web": {2: 1}, "canary": {9: 1}}
+    assert tell(services, 12, {WEB: [row(3)]}, a3=STARTING)["web"] == {2: 1}
+    assert (services.starting(), tell(services, 13, {WEB: [row(3)]})["web"]) == ({WEB}, {3: 1})
+
+
+def test_lost_instances_go_after_five_minutes_unless_they_return(services):
+    tell(services, 10, {WEB: []}, a1=LOST, a2=LOST)
+    assert weights(services, 9 + KEPT_SECONDS) == {"web": {1: 1, 2: 1}}
+    assert weights(services, 10 + KEPT_SECONDS) == {}
+    tell(services, 400, {WEB: [row(1)]})
+    tell(services, 401, {WEB: []}, a1=LOST)
+    assert tell(services, 402, {WEB: [row(1)]}) == weights(services, 1000) == {"web": {1: 1}}
+
+
+def test_a_promoted_canary_is_halted_in_its_own_vip_and_brings_its_new_settings():
+    services = Services()
+    tell(services, 0, {WEB: [row(1, PRODUCTION, "check=http:/old"), row(2, CANARY)]})
+    assert tell(services, 10, {WEB: [row(2, PRODUCTION, "check=http:/new")]}) == {"web": {1: 0, 2: 1}, "canary": {2: 0}}
+    assert [str(vip.settings.check) for vip in services.state(10).vips] == ["None", "http:/new"]
+
+
+def test_a_renamed_service_gets_its_vip_at_once(services):
+    assert tell(services, 10, {WEB: [], OTHER: [row(3)]}) == {"web": {3: 1}}
+
+
+def test_an_unchanged_reading_builds_no_new_state(services):
+    before = services.state(1)
+    tell(services, 2, {WEB: [row(1), row(2)]})
+    assert services.state(2) is before
+
+
+@pytest.mark.parametrize(
+    ("answer", "mappings"),
+    [
+        (allocation(), {}),
+        (allocation("pending", "bridge"), None),
+        (allocation("failed", "bridge", "", 2000), {}),
+        (allocation("running", "bridge", "172.26.64.2", 2000, 80), {(HOST, 2000): "172.26.64.2:80"}),
+        (allocation("running", "bridge", "172.26.64.2", 2000), {(HOST, 2000): "172.26.64.2:2000"}),
+        (allocation("running", "cni/own", "172.26.64.2", 2000, -1), {(HOST, 2000): "172.26.64.2:2000"}),
+    ],
+)
+def test_an_allocation_gives_the_endpoints_on_its_bridge(answer, mappings):
+    assert read_allocation(answer).mappings == mappings
+
+
+@pytest.mark.parametrize("answer", [{}, [{"CreateIndex": 1, "ID": "", "Tags": ["minuteman.vip"], "AllocID": 1}]])
+def test_another_shape_is_never_an_empty_list(answer):
+    with pytest.raises(TypeError):
+        read_registrations(answer)
+    assert read_events({}) == (0, [])
+
+
+@pytest.mark.parametrize("fault", [403, 500, "odd"])
+@on_virtual_clock
+async def test_an_unreadable_allocation_affects_only_its_service_until_it_is_read(tmp_path, fault):
+    double = NomadDouble(poll_seconds=1)
+    double.is_open = True
+    for name in ("odd", "web"):
+        double.run(name, {name: [f"minuteman.vip=tcp://{name}:80"]})
+    double.allocations["a20000"] = fault
+    async with serving(double.answer, tmp_path) as server:
+        source = NomadSource("http://nomad.invalid", server.http, region="east")
+        async with collecting(source) as states:
+            await trio.sleep(5)
+            assert [problem.where for problem in states[-1].problems] == ["service default/odd"]
+            assert [len(vip.backends) for vip in states[-1].vips] == [1, 1]
+            double.allocations["a20000"] = allocation("running", "bridge", "172.26.64.2", 20_000, 80)
+            await trio.sleep(11)
+    assert [str(vip.backends[0].local) for vip in states[-1].vips] == ["172.26.64.2:80", "None"]
+    assert (states[-1].problems, source.status.counters["failures"]) == ((), 0)
+    assert len(server.asked("/a20001")) == 1
+    assert all("region=east" in request.target for request in server.requests)
+
+
+@on_virtual_clock
+async def test_a_change_without_an_event_behind_one_with_an_event_arrives_within_a_minute(tmp_path):
+    double = NomadDouble(poll_seconds=0.25)
+    double.is_open = True
+    double.run("web", {"web": ["minuteman.vip=tcp://web:80"]})
+    async with (
+        serving(double.answer, tmp_path) as server,
+        collecting(NomadSource("http://nomad.invalid", server.http)) as states,
+    ):
+        await trio.sleep(5)
+        double.rows[0] |= {"Port": 1}
+        double.run("zeta", {"zeta": ["minuteman.vip=tcp://zeta:80"]})
+        await trio.sleep(5)
+        assert states[-1].vips[0].backends[0].port == 20_000
+        await trio.sleep(60)
+        assert [backend.port for backend in states[-1].vips[0].backends] == [1]

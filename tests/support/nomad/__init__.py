@@ -1,0 +1,1 @@
+"""Real agents of Nomad, and a double of its registry."""

@@ -1,0 +1,3 @@
+#!/bin/sh
+# Fetches Nomad for the tests.
+exec "$(dirname "$0")/fetch_registry.sh" nomad
