@@ -124,7 +124,7 @@ class Monitor(Generic[K]):
             watched = TargetState(key, before.target, self._rng, now, self._known[key])
             watched.hysteresis = before.hysteresis  # a new one might rise faster
             watched.hysteresis.due = now
-            self._change(self._replace, {key: watched})
+            self._change(self._replace, watched)
             repeated.append(watched)
         self._change(self._hand_over)
         for watched in repeated:
@@ -239,16 +239,20 @@ class Monitor(Generic[K]):
     def _put(self, targets: Iterable[tuple[K, Target]], now: float) -> None:
         """Add or replace targets. Those that are new share one record of their health until they have a result."""
         unknown = {healthy: Health(healthy, confirmed=False, since=now) for healthy in (True, False)}
-        states = {
-            key: TargetState(key, target, self._rng, now, self._known.get(key) or unknown[target.policy.starts_healthy])
-            for key, target in targets
-        }
-        self._replace(states)
+        states = {}
+        for key, target in targets:
+            health = self._known.get(key)
+            if health is not None:
+                self._remove(key)
+            states[key] = TargetState(key, target, self._rng, now, health or unknown[target.policy.starts_healthy])
+        self._add(states)
         self._hand_over()
 
-    def _replace(self, states: dict[K, TargetState[K]]) -> None:
-        for key in [key for key in states if key in self._watched]:
-            self._remove(key)
+    def _replace(self, watched: TargetState[K]) -> None:
+        self._remove(watched.key)
+        self._add({watched.key: watched})
+
+    def _add(self, states: dict[K, TargetState[K]]) -> None:
         healths = {key: watched.health for key, watched in states.items()}
         # Unlike a loop, these compute no hash again.
         self._watched |= states
@@ -350,8 +354,8 @@ class Monitor(Generic[K]):
                 watched.begin_with_passes(news.passes_before, is_last_passed=news.last.result is Result.PASSED)
             watched.started_at = news.ended_at - news.last.took_seconds
             watched.due = watched.started_at - news.delay_seconds
-            self._record(watched, news.last, news.ended_at)
-            self._heard[watched.key] = watched.health  # the news may be a longer round trip, which probes allow for
+            # The news may be a longer round trip, which probes allow for.
+            self._record(watched, news.last, news.ended_at, is_heard=True)
             self._schedule(watched, news)
         self._hand_over()
 
@@ -404,7 +408,7 @@ class Monitor(Generic[K]):
 
         self._home.locked(note)
 
-    def _record(self, watched: TargetState[K], last: Attempt, now: float) -> None:
+    def _record(self, watched: TargetState[K], last: Attempt, now: float, *, is_heard: bool = False) -> None:
         state, passed = watched.hysteresis, last.result is Result.PASSED
         if state.confirmed:  # the first checks of many new backends all come at once
             self._lateness.note_start(
@@ -427,7 +431,7 @@ class Monitor(Generic[K]):
         is_news = watched.note(now, last)
         self._known[watched.key] = watched.health
         passes_again = passed and before.has_passed and not before.reason
-        if is_news or not passes_again:
+        if is_heard or is_news or not passes_again:
             self._heard[watched.key] = watched.health
         if is_news:
             self._healthy += state.healthy - before.healthy

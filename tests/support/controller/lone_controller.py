@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import astuple
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.controller.backends.steering import KernelTable
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import Controller
@@ -22,7 +22,7 @@ from pyminuteman.testing.simulation.balancers import ReplicaReader
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
-from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
 from tests.support.controller.member_states import members
 from tests.support.controller.probing_host import Network
@@ -65,9 +65,10 @@ class Node:
         states = BackendStates(view.table, Probes(seeded("probes", 1)))
         return Controller(ReplicaReader(self.replica), view, states, lambda: self.members)
 
-    def begin(self, kernel: KernelTable | None = None) -> None:
+    def begin(self, kernel: Mapping[ServiceKey, Mapping[BackendKey, int]] | None = None) -> None:
         self.update()
-        at_once(self.controller.begin(kernel or {}, self.network.now))
+        found = {service: {astuple(key): weight for key, weight in rows.items()} for service, rows in (kernel or {}).items()}
+        at_once(self.controller.begin(found, self.network.now))
 
     def update(self) -> None:
         at_once(self.controller.update(EVERYTHING))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import astuple
+
 from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.checks.running import Guards
 from pyminuteman.controller.backends.checks.targets import ListedVIPs
@@ -33,7 +35,9 @@ class Watcher(Host):
     def __init__(self, *vips: VIP, default="syn", kernel=None, is_beside_clients=True) -> None:
         self.results, self.health, self.steering = {}, SourceHealthConfig(check=default), None
         self.daemons = frozenset()
-        self._found = {} if kernel is None else {ServiceKey.tcp("11.0.0.1", 80): {key(n): w for n, w in kernel.items()}}
+        self._found = (
+            {} if kernel is None else {ServiceKey.tcp("11.0.0.1", 80): {astuple(key(n)): w for n, w in kernel.items()}}
+        )
         super().__init__(*vips, is_beside_clients=is_beside_clients)
 
     def claim(self, *vips: VIP) -> None:

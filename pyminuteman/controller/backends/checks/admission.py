@@ -52,7 +52,9 @@ class Admission:
         waiting: dict[VIPKey, dict[BackendKey, Trouble]] = {}
         for vip, backends in self._table.new_backends():
             in_use, fails_closed = at_start.get(vip.key), vip.settings.refuses
-            for backend, only_connects in undecided(vip, backends):
+            # After a restart nearly all are in use, and a check without a result changes nothing that works.
+            unused = backends if in_use is None else [backend for backend in backends if not in_use.get(backend)]
+            for backend, only_connects in undecided(vip, unused) if unused else ():
                 was_in_use = None if in_use is None else in_use.get(backend)
                 if trouble := rule.grade_unchecked(
                     was_in_use=was_in_use, only_connects=only_connects, fails_closed=fails_closed
