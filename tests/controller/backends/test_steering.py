@@ -189,7 +189,7 @@ def test_the_outline_changes_with_the_checks_to_run_and_not_with_their_results()
 def test_the_kernels_weights_are_read_from_a_snapshot() -> None:
     table, service = IPVSTable(scope=Scope.everything(), backend=FakeKernel()), Service.tcp("11.0.0.1", 80)
     table.converge({service: [Destination("10.0.0.1", 80, 3), Destination("10.0.0.2", 80, 0)]})
-    assert weights_in(table.snapshot()) == {service.key: {key(1): 3, key(2): 0}}
+    assert weights_in(table.snapshot()) == {service.key: {("10.0.0.1", 80): 3, ("10.0.0.2", 80): 0}}
 
 
 def test_the_check_of_a_backend_is_its_vips_own_or_the_default_or_none() -> None:

@@ -35,9 +35,8 @@ class Watcher(Host):
     def __init__(self, *vips: VIP, default="syn", kernel=None, is_beside_clients=True) -> None:
         self.results, self.health, self.steering = {}, SourceHealthConfig(check=default), None
         self.daemons = frozenset()
-        self._found = (
-            {} if kernel is None else {ServiceKey.tcp("11.0.0.1", 80): {astuple(key(n)): w for n, w in kernel.items()}}
-        )
+        rows = {astuple(key(number)): weight for number, weight in (kernel or {}).items()}
+        self._found = {} if kernel is None else {ServiceKey.tcp("11.0.0.1", 80): rows}
         super().__init__(*vips, is_beside_clients=is_beside_clients)
 
     def claim(self, *vips: VIP) -> None:
