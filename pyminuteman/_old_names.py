@@ -31,10 +31,20 @@ _MOVED: Final = {
     ("daemon", "controller"): "connection_watch outcomes",
     ("daemon.api", "api"): "options",
     ("daemon.api", "server"): "openapi",
+    ("health", "health.faults"): "host_faults host_tables this_host",
+    ("health", "health.kinds"): "exchanges refusals wrapped",
+    ("health", "health.running"): "attempts changes connections lateness owners runner target_state timetable turns",
     ("host", "doctor"): "clock diagnosis limits managers network_settings reach rights",
+    ("host", "host.announcing"): "announcements client_routes device places",
+    ("host", "host.connections"): "knocks tracked_connections",
     ("host", "host.filter"): "firewall iptables_rules nft_table",
     ("host", "host.interfaces"): "links source_address",
+    ("host", "host.kernel_calls"): "conntrack netlink nfnetlink",
+    ("host", "host.netns"): "namespace_directory namespaces",
     ("host.doctor", "doctor"): "clock diagnosis host_ports limits managers network_settings reach rights",
+    ("ipvs", "ipvs.converging"): "cache desired read_back",
+    ("ipvs", "ipvs.planning"): "one_destination settling shrinkage spread step weight_zero",
+    ("ipvs", "ipvs.searching"): "cuts half_open open_connections search tracked",
     ("kv", "kv.gossip"): (
         "codec crdt entries hashes messages owner_liveness owners persistence replica replication shared state_codec "
         "trio_driver versions"
@@ -60,6 +70,12 @@ _MOVED: Final = {
     ),
     ("sources", "sources.mesos"): "marathon marathon_state recordio",
     ("vips", "dns_server"): "resolv_conf",
+    ("vips", "vips.choosing"): "choice former_addresses host_names places source_health",
+    ("vips", "vips.naming"): "allocation names",
+    ("vips", "vips.table"): (
+        "backend_index desired desired_state failures held_backends host_index name_records one_packet slow_start "
+        "sorted_map state_times"
+    ),
 }
 """The modules that have kept their last name, by their old and their new package."""
 

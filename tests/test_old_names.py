@@ -12,7 +12,7 @@ import pytest
 from pyminuteman._old_names import new_names
 from tests.conftest import ROOT
 
-RELEASED = (ROOT / "tests/data/modules_of_0_8_0.txt").read_text().split()
+RELEASED = (ROOT / "tests/data/released_modules.txt").read_text().split()
 
 
 def is_a_file(module: str) -> bool:

@@ -17,7 +17,8 @@ PACKAGE = ROOT / "pyminuteman"
 IMPURE = (
     "asyncio", "select", "selectors", "socket", "ssl", "subprocess", "threading", "time", "trio",
     "cffi", "ctypes", "pyminuteman._system.libc",
-    "pyminuteman.health._native", "pyminuteman.health.connections", "pyminuteman.ipvs._native", "pyminuteman.ipvs.netlink",
+    "pyminuteman.health._native", "pyminuteman.health.running.connections",
+    "pyminuteman.ipvs._native", "pyminuteman.ipvs.netlink",
     "pyminuteman.membership._native", "pyminuteman.membership.driver.pulse", "pyminuteman.membership.security.native_lane",
 )  # fmt: skip
 CONVERSIONS = {f"socket.{name}" for name in ("AF_INET", "AF_INET6", "getservbyname", "inet_aton", "inet_ntop", "inet_pton")}
@@ -29,15 +30,20 @@ EXCEPTIONS = {
 MAPPED = (
     "api",
     "controller/backends",
+    "controller/kernel",
     "controller/second_chance",
     "dns_server",
     "doctor",
+    "health",
+    "host",
+    "ipvs",
     "kv",
     "membership",
     "node",
     "server",
-    "sources/host_names",
+    "sources",
     "views",
+    "vips",
 )
 """The folders whose docstrings, and those of their subfolders, are maps."""
 _BLANK = {tokenize.COMMENT, tokenize.NL}

@@ -24,7 +24,7 @@ from benchmarks.headline.experiment import FIRST_TASK_PORT, PORT, VIP, Experimen
 from benchmarks.headline.guest import Program
 from benchmarks.headline.kernels import Casualties, booted
 from benchmarks.headline.logs import Line, Tail, carried_out, what_was_told
-from pyminuteman.host.announcements import DEVICE
+from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.host.interfaces.links import Links
 from pyminuteman.membership import Key
 from pyminuteman.membership.security.key_file import save_key_file

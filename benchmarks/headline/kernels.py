@@ -13,7 +13,7 @@ from typing import Any
 
 from benchmarks.guests import failure
 from benchmarks.headline import relay
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.ipvs import KernelError, NetlinkBackend, Snapshot
 from pyminuteman.membership import take_realtime_priority
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces

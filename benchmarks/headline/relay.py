@@ -20,8 +20,8 @@ from functools import partial, partialmethod
 from pathlib import Path
 from typing import Any, NoReturn
 
-from pyminuteman.host import conntrack
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.kernel_calls import conntrack
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.second_chance import listener  # noqa: F401 - it binds the real open_netfilter before main replaces that
 from pyminuteman.ipvs import NetlinkBackend
 from pyminuteman.ipvs.errors import kernel_error
@@ -109,7 +109,7 @@ def open_in_guest(_ffi: Any, lib: Any, out: Any) -> int:
 
 
 def open_conntrack_in_guest(_netns: str | None) -> socket.socket:
-    """In place of :func:`pyminuteman.host.conntrack.open_netfilter`."""
+    """In place of :func:`pyminuteman.host.kernel_calls.conntrack.open_netfilter`."""
     relayed = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     relayed.connect((GUEST, CONNTRACK_PORT))
     relayed.settimeout(TIMEOUT_MS / 1000)

@@ -18,7 +18,7 @@ from benchmarks.large.waiting import PATIENCE_SECONDS, wait_until
 from benchmarks.processor_time import used_seconds
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.host.announcements import DEVICE
+from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.owned_namespaces import run_lines
 

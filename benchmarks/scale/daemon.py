@@ -13,7 +13,7 @@ from benchmarks.scale.backends import BALANCER
 from benchmarks.scale.plan import POLICY, VIPS, Backend, Case
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
-from pyminuteman.host.announcements import DEVICE
+from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.ipvs import NetlinkBackend, ServiceKey, Snapshot
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.owned_namespaces import run_lines

@@ -21,13 +21,13 @@ from benchmarks.sources import documents
 from benchmarks.sources.memory import memory_peak_mib
 from benchmarks.sources.spread import spread
 from pyminuteman.ipvs import IPVSTable, Scope, Snapshot
-from pyminuteman.ipvs.shrinkage import shrinkage
+from pyminuteman.ipvs.planning.shrinkage import shrinkage
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 
 ROOT = Path(__file__).resolve().parents[2]
 SHAPES = {

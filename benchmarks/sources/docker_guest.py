@@ -26,7 +26,7 @@ from typing import Any, Final
 from benchmarks.headline import relay
 from benchmarks.headline.experiment import PORT, VIP
 from benchmarks.headline.guest import INTERFACE, set_up_tester
-from pyminuteman.host.namespaces import enter, in_namespace
+from pyminuteman.host.netns.namespaces import enter, in_namespace
 from pyminuteman.testing.owned_namespaces import run_lines
 
 HALVES: Final = b"GET / HTTP/1.0\r\n", b"\r\n"

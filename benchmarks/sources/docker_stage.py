@@ -16,7 +16,7 @@ from typing import Any, Final
 from benchmarks.headline.bench import MEMORY, RELAYED
 from benchmarks.headline.experiment import PORT, VIP
 from benchmarks.headline.kernels import Kernels, booted
-from pyminuteman.host.announcements import DEVICE
+from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.host.interfaces.links import Links
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd

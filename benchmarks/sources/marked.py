@@ -22,7 +22,7 @@ from pyminuteman.etcd.contents import PrefixContents
 from pyminuteman.ipvs import IPVSTable
 from pyminuteman.sources.base import LatestState
 from pyminuteman.sources.inotify import Inotify
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.table.desired import DesiredTable
 
 POINTS = ("event", "state", "woken", "read", "decided", "applied")
 """The change has arrived here; a state has it; who keeps the table hears of it; the table was read; what to do is to be

@@ -16,10 +16,10 @@ from pyminuteman.controller.status.snapshot import Moment, Observation, StoreSum
 from pyminuteman.ipvs import Connections, Counters, DestinationStatistics, Rates, ServiceKey, ServiceStatistics
 from pyminuteman.membership import Member, MemberStatus, Record
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 
 _wall = time.time  # noqa: TID251 - shown to people
 EACH = 100

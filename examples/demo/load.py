@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from demo.processes import Channel, now
-from pyminuteman.host.namespaces import enter
+from pyminuteman.host.netns.namespaces import enter
 
 VIP: Final = ("198.18.0.1", 80)
 DEADLINE_SECONDS: Final = 20.0

@@ -22,7 +22,7 @@ _SHOWN = 20
 
 
 def _kernel(netns: str | None) -> TableBackend:
-    from pyminuteman.host.tracked_connections import TrackingBackend  # noqa: PLC0415 - see above
+    from pyminuteman.host.connections.tracked_connections import TrackingBackend  # noqa: PLC0415 - see above
 
     return TrackingBackend(netns)
 

@@ -10,9 +10,9 @@ from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.sources.kinds import kind_of
-from pyminuteman.vips.allocation import AddressRange
 from pyminuteman.vips.check_document import plain_check
 from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.naming.allocation import AddressRange
 from pyminuteman.vips.policy import Networks
 
 

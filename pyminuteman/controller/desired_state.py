@@ -12,11 +12,11 @@ from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.kernel.intentions import Author
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.policy import Judgement, Policy, Refusal, place_of
 from pyminuteman.vips.resolution import Reach
-from pyminuteman.vips.sorted_map import SortedMap
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
+from pyminuteman.vips.table.sorted_map import SortedMap
 
 _NOTHING: Final = Judgement()
 

@@ -27,7 +27,7 @@ from pyminuteman.parsing.readers import (
     whole,
     word,
 )
-from pyminuteman.vips.allocation import IPV4_RANGE, IPV6_RANGE, AddressRange
+from pyminuteman.vips.naming.allocation import IPV4_RANGE, IPV6_RANGE, AddressRange
 
 Publish = Literal["all", "own", "none"]
 """How much of a source is published: everything, the backends on this host, or nothing (it applies to this node only)."""

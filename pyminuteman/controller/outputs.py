@@ -15,7 +15,7 @@ from pyminuteman.controller.claims.own import ClaimEntries
 from pyminuteman.controller.floating import peers
 from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.operators import drain_reports, removals
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.table.desired import DesiredState
 
 PUBLISHED: Final = (
     *entries.PREFIXES,

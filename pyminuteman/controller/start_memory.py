@@ -22,9 +22,9 @@ from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.protocol.members import Member
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
+from pyminuteman.vips.table.desired import DesiredTable
 
 
 class StartMemory:

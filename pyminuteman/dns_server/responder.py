@@ -26,8 +26,8 @@ from pyminuteman.addresses import IPV4, parse_address
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.extras import needs_extra
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.vips.allocation import DEFAULT_ZONE
-from pyminuteman.vips.desired import NameRecord
+from pyminuteman.vips.naming.allocation import DEFAULT_ZONE
+from pyminuteman.vips.table.desired import NameRecord
 
 with needs_extra("dns"):
     import dns.exception

@@ -36,7 +36,7 @@ from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.floating.check import check_floating
 from pyminuteman.host.journal import Journal, check_journal
 from pyminuteman.host.kernel_modules import check_schedulers
-from pyminuteman.host.namespace_directory import check_namespaces
+from pyminuteman.host.netns.namespace_directory import check_namespaces
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
 from pyminuteman.host.second_chance.rules import STEP as SECOND_CHANCE
 from pyminuteman.host.setup import HostSettings, HostSetup

@@ -8,7 +8,7 @@ from typing import Final
 from pyminuteman.addresses import Endpoint
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.floating.forwarding import MAKES_A_ROUTER, PORTS_HANG, why_not_forwarding
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.ports import PortEntry
 

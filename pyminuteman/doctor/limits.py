@@ -16,7 +16,7 @@ from pyminuteman.host.filter.firewall import IPTablesEngine, NftEngine, engines_
 from pyminuteman.host.filter.sets import Listed, Parts, Port
 from pyminuteman.host.filter.step import read_table
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.tools import find
 from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavailableError, NotPermitted, Scope, Snapshot

@@ -9,7 +9,7 @@ from typing import Final
 
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.interfaces.links import Links
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.sysctls import REUSE_FIXED, kernel_version, read_of_devices, read_sysctl
 
 MTU_LEAST: Final = 1280

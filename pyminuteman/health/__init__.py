@@ -1,4 +1,12 @@
-"""Health checks of local backends.
+"""Health checks of backends. Begin with ``checks``, and then read ``monitor``.
+
+Each line uses only those below it:
+
+- ``targets`` and ``backends`` make checks from descriptions, with the defaults of ``options``. ``once`` runs them one time.
+- ``monitor`` runs them regularly, with the machinery of ``running/``.
+- ``checks`` has the checks of TCP, HTTP and commands, and ``kinds/`` has the others.
+- ``hysteresis`` turns ``results`` into a verdict. ``faults/`` finds the failures that are this host's own.
+- ``http_body`` and ``masking`` read what a check has got.
 
 Programs may import what ``docs/reference/library.md`` names; other modules may change between releases.
 """

@@ -1,7 +1,8 @@
 """Runs many health checks at once, and keeps the state of each backend.
 
 1. Each backend has one check at a time, with a deadline. A thread in C makes the checks that only connect, and reports only
-   the results that may change something. One task starts all other checks, as far as :mod:`pyminuteman.health.turns` allows.
+   the results that may change something. One task starts all other checks, as far as :mod:`pyminuteman.health.running.turns`
+   allows.
 2. A check is *void* if this process was stalled, or a fault of this host explains its failure. It is counted and repeated.
 3. Any thread may read. One lock covers the states and the memory in C, so the loop never changes or frees them under a reader.
 4. Ctrl-C waits for the end of :meth:`Monitor.watch`. If another signal's handler raises in the middle of it, the monitor stops.
@@ -25,17 +26,17 @@ from pyminuteman._util.home_loop import HomeLoop
 from pyminuteman._util.nurseries import open_background
 from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.errors import MinutemanError
-from pyminuteman.health.attempts import Attempt
-from pyminuteman.health.changes import Changes
 from pyminuteman.health.checks import Check
-from pyminuteman.health.connections import Connections, FirstPasses, News, Routine
 from pyminuteman.health.hysteresis import InvalidCheckError
-from pyminuteman.health.lateness import Lateness, delay_max
 from pyminuteman.health.results import Result
-from pyminuteman.health.runner import BATCH, Runner
-from pyminuteman.health.target_state import Health, Target, TargetState
-from pyminuteman.health.timetable import Timetable
-from pyminuteman.health.turns import Turns, descriptor_budget, share
+from pyminuteman.health.running.attempts import Attempt
+from pyminuteman.health.running.changes import Changes
+from pyminuteman.health.running.connections import Connections, FirstPasses, News, Routine
+from pyminuteman.health.running.lateness import Lateness, delay_max
+from pyminuteman.health.running.runner import BATCH, Runner
+from pyminuteman.health.running.target_state import Health, Target, TargetState
+from pyminuteman.health.running.timetable import Timetable
+from pyminuteman.health.running.turns import Turns, descriptor_budget, share
 
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 

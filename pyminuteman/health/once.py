@@ -7,9 +7,9 @@ from typing import Final, TypeVar
 
 import trio
 
-from pyminuteman.health.attempts import attempt
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.results import Result
+from pyminuteman.health.running.attempts import attempt
 
 K = TypeVar("K")
 

@@ -17,7 +17,7 @@ from pyminuteman.addresses import IPV4, IPV6, format_address
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.containers import STEP
 from pyminuteman.host.filter.sets import family_of
-from pyminuteman.host.netlink import ACKNOWLEDGE, DUMP, NESTED, attribute, attributes, request
+from pyminuteman.host.kernel_calls.netlink import ACKNOWLEDGE, DUMP, NESTED, attribute, attributes, request
 from pyminuteman.host.sysctls import read_sysctl
 
 _BRIDGE_FILTERS: Final = {4: "net.bridge.bridge-nf-call-iptables", 6: "net.bridge.bridge-nf-call-ip6tables"}

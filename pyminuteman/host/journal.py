@@ -20,7 +20,7 @@ from pyminuteman.host.boot import boot_id_if_known
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import keep_owner, name_of
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.namespaces import open_namespace
+from pyminuteman.host.netns.namespaces import open_namespace
 
 _log = logging.getLogger(__name__)
 

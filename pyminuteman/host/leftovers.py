@@ -8,8 +8,9 @@
 from __future__ import annotations
 
 from pyminuteman.host import sysctls
-from pyminuteman.host.announcements import VIPAddresses
-from pyminuteman.host.device import AnnouncementStep, DummyDevice
+from pyminuteman.host.announcing.announcements import VIPAddresses
+from pyminuteman.host.announcing.device import AnnouncementStep, DummyDevice
+from pyminuteman.host.announcing.places import Place, Places, vacate
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.sets import Parts
 from pyminuteman.host.filter.step import FirewallStep
@@ -17,7 +18,6 @@ from pyminuteman.host.floating import leases
 from pyminuteman.host.floating.arp import ARPSettings
 from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.host.options import HostSettings
-from pyminuteman.host.places import Place, Places, vacate
 from pyminuteman.host.steps import Undoable
 
 

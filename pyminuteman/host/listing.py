@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 
 from pyminuteman.host.adoptions import Adoptions
-from pyminuteman.host.announcements import VIPAddresses
+from pyminuteman.host.announcing.announcements import VIPAddresses
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import VIPFirewall
 from pyminuteman.host.filter.sets import NOTHING, Listed, Port

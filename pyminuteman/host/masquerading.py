@@ -1,18 +1,18 @@
-"""Finds out how a host masquerades, for :mod:`pyminuteman.vips.one_packet`."""
+"""Finds out how a host masquerades, for :mod:`pyminuteman.vips.table.one_packet`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cache, partial
 
-from pyminuteman.host import netlink
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import engines_with_rules
 from pyminuteman.host.filter.step import FirewallStep
 from pyminuteman.host.interfaces import messages
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.kernel_calls import netlink
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.steps import HostStep
-from pyminuteman.vips.one_packet import Masquerading
+from pyminuteman.vips.table.one_packet import Masquerading
 
 
 def masquerading_of(steps: Iterable[HostStep]) -> Masquerading:

@@ -17,7 +17,7 @@ from typing import Final
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.journal import Journal, namespace_id
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.options import HostSettings
 
 _ROOT: Final = "/proc/sys/"

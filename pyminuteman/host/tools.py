@@ -14,7 +14,7 @@ from typing import Final
 
 from pyminuteman._system.capabilities import Capability, add_ambient, in_own_thread
 from pyminuteman._system.exit_status import reporting, split_report
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 
 TIMEOUT_SECONDS: Final = 30.0
 """The time limit per command: a transaction of 50,000 elements takes about one second."""

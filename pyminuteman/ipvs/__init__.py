@@ -7,7 +7,16 @@ Start with ``IPVSTable``, which takes a scope, services and destinations::
     with IPVSTable(scope=Scope.networks("203.0.113.1/32")) as table:
         report = table.converge(desired)
 
-Importing this loads neither the C module nor libnl; opening a table does.
+Importing this loads neither the C module nor libnl; opening a table does. Programs import the names of this package, and
+``tcp_metrics``. To read the code, begin with ``table``. Each line here uses only those below it:
+
+- ``table`` is the API, and ``converging/`` does its work. ``traffic_history`` keeps the rates that a node reads from it.
+- ``drain`` keeps removed destinations for a while, and ``searching/`` finds their connections.
+- ``planning/`` makes a plan safe, and settles its races.
+- ``backend`` is what a table needs of the kernel, and ``netlink`` provides it. Callers of both take ``turns``.
+- ``plan``, ``snapshot``, ``scope``, ``statistics``, ``connections`` and ``control`` are what goes in and comes out.
+  ``ipvsadm`` and ``ipvsadm_parser`` write and read a table as text.
+- ``service`` and ``destination`` are the values. They rest on ``records``, ``validation``, ``errors`` and ``schedulers``.
 """
 
 from __future__ import annotations

@@ -28,8 +28,8 @@ from pyminuteman.views.not_balanced import shortfall
 from pyminuteman.views.problems.host_names import why_ignored
 from pyminuteman.views.targets import BadTarget, MalformedVIP, find_backend, find_target, places_of
 from pyminuteman.views.vips import is_checked
+from pyminuteman.vips.choosing.places import possible_places
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
-from pyminuteman.vips.places import possible_places
 from pyminuteman.vips.resolution import BackendTarget, Reason, Resolution
 
 _READ_POLL_SECONDS: Final = 0.002

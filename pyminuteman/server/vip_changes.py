@@ -12,7 +12,7 @@ from typing import Final
 from pyminuteman._util.strings import parse_digits
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution
-from pyminuteman.vips.sorted_map import differing
+from pyminuteman.vips.table.sorted_map import differing
 
 _GONE_KEPT: Final = 1000
 """Removed VIPs to remember, in addition to one per current VIP."""

@@ -45,7 +45,7 @@ from pyminuteman.vips.model import (
     VIPName,
     VIPSettings,
 )
-from pyminuteman.vips.names import read_name
+from pyminuteman.vips.naming.names import read_name
 from pyminuteman.vips.settings import BY_KEY, plain_settings, read_settings
 
 FRAMEWORK_DEFAULT: Final = "minuteman"

@@ -20,7 +20,7 @@ import sys
 from collections import Counter
 from typing import Any, Final
 
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.testing.processes import die_with_parent
 
 _BACKLOG: Final = 128

@@ -22,7 +22,7 @@ import sys
 from typing import Any, Final, NoReturn
 
 from pyminuteman.daemon.imports import loading
-from pyminuteman.host.namespaces import enter
+from pyminuteman.host.netns.namespaces import enter
 from pyminuteman.testing.processes import die_with_parent
 
 _READ_BYTES: Final = 1 << 16

@@ -15,10 +15,10 @@ from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.views.problems.cluster import troubled_members
 from pyminuteman.views.problems.vips import idle_vips, shortage, shown_name, troubled_vips
-from pyminuteman.vips.failures import count_working, failing
 from pyminuteman.vips.model import VIPKey
-from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.table.failures import count_working, failing
 
 _MAX_FINDINGS: Final = 5
 """Findings listed per kind; the rest are counted."""

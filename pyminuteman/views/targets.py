@@ -14,7 +14,7 @@ from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.traffic import service_text
-from pyminuteman.vips.host_names import keys_of, parse_backend
+from pyminuteman.vips.choosing.host_names import keys_of, parse_backend
 from pyminuteman.vips.model import Backend, InvalidVIPError, VIPKey
 from pyminuteman.vips.resolution import BackendTarget, Resolution
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyminuteman.vips.failures import is_failure as is_failure
 from pyminuteman.vips.resolution import Reason, Resolution
+from pyminuteman.vips.table.failures import is_failure as is_failure
 
 _STANDING_BY: Final = frozenset({Reason.BACKUP, Reason.FAR})
 _NOT_WANTED: Final = frozenset({Reason.SOURCE, Reason.HALTED})

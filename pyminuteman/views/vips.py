@@ -21,16 +21,16 @@ from pyminuteman.ipvs.statistics import Connections
 from pyminuteman.membership import Record
 from pyminuteman.views.node import lazy_list, mark_view
 from pyminuteman.views.vip_state import vip_state
+from pyminuteman.vips.choosing.host_names import keys_of
+from pyminuteman.vips.choosing.places import place_inside
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.failures import failing, outage
-from pyminuteman.vips.host_names import keys_of
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
-from pyminuteman.vips.names import vip_name
-from pyminuteman.vips.places import place_inside
+from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 from pyminuteman.vips.shown import shown_settings
-from pyminuteman.vips.slow_start import full_weight, kernel_scheduler
+from pyminuteman.vips.table.failures import failing, outage
+from pyminuteman.vips.table.slow_start import full_weight, kernel_scheduler
 
 _HELD_BACK: Final = "its removal is held back"
 

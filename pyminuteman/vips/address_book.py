@@ -11,9 +11,9 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import product
 
-from pyminuteman.vips.allocation import IPV4_RANGE, IPV6_RANGE, AddressRange, Allocation
 from pyminuteman.vips.model import InvalidVIPError, VIPName
-from pyminuteman.vips.names import dns_name
+from pyminuteman.vips.naming.allocation import IPV4_RANGE, IPV6_RANGE, AddressRange, Allocation
+from pyminuteman.vips.naming.names import dns_name
 
 NameInFamily = tuple[str, int]
 """A DNS name and an address family."""

@@ -23,7 +23,7 @@ from pyminuteman.addresses import PORT_MAX, format_address, parse_address
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.model import InvalidVIPError, VIPKey
-from pyminuteman.vips.names import read_name
+from pyminuteman.vips.naming.names import read_name
 
 _INDEX_MAX: Final = 65535
 """A task cannot have more ports than this."""

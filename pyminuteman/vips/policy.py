@@ -19,7 +19,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.parsing.readers import many, network, port_range, setting, switch, text, whole
 from pyminuteman.vips.claims import Claim, describe_claimant
 from pyminuteman.vips.model import Backend, BackendKey, InvalidVIPError, VIPKey, VIPName
-from pyminuteman.vips.names import dns_name, vip_name
+from pyminuteman.vips.naming.names import dns_name, vip_name
 
 ANYBODY: Final = "*"
 """In a rule: any source, or any principal."""

@@ -23,15 +23,15 @@ from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.controller.status.snapshot import EntryFault, Faults, Observation
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.server.metrics.parts import API, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.server.metrics.process import process_exposition
 from pyminuteman.server.metrics.table import exposition
 from pyminuteman.server.openapi import document
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import ME, NAMED, ONE, OTHER, WALL, WEB, Double, observation, unix_api
 from tests.support.tools import USER
 

@@ -28,7 +28,7 @@ from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NotNow, Reloaded
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.membership import MemberStatus
 from tests.api.double import DEAD, ME, ONE, OTHER, TWO, WALL, WEB, record
 from tests.api.running import OK, Running, answering

@@ -34,7 +34,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.membership.config import MembershipConfig, round_seconds
 from pyminuteman.parsing.fields import Invalid
-from pyminuteman.vips.allocation import AddressRange
+from pyminuteman.vips.naming.allocation import AddressRange
 from pyminuteman.vips.policy import Networks
 
 REPOSITORY = Path(__file__).parents[2]

@@ -17,9 +17,9 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.ipvs import IPVSTable, ServiceKey
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from tests.support.virtual_time import running
 
 WEB, API = ServiceKey.tcp("11.0.0.1", 80), ServiceKey.tcp("11.0.0.2", 80)

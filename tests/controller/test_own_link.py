@@ -11,10 +11,10 @@ from pyminuteman.controller.backends.evidence.probe_records import Gateway
 from pyminuteman.controller.backends.evidence.shared_results import OBJECTION
 from pyminuteman.controller.backends.knowledge import ClusterNews, HostNews
 from pyminuteman.controller.backends.rule import Gossip
-from pyminuteman.health.attempts import failed
 from pyminuteman.health.checks import failure_of
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Obstacle, is_answer
+from pyminuteman.health.running.attempts import failed
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from pyminuteman.dns_server.responder import DEFAULT_ZONE, Responder, ZoneConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.vips.desired import NameRecord
+from pyminuteman.vips.table.desired import NameRecord
 
 DCOS = "l4lb.thisdcos.directory"
 CONFIG = ZoneConfig(aliases=(DCOS,), nameserver_addresses=("198.51.100.1", "fd01:d::1"))

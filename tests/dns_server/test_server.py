@@ -21,7 +21,7 @@ from pyminuteman.dns_server.responder import DEFAULT_ZONE, Responder
 from pyminuteman.dns_server.server import DNSServer, ServerLimits
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.testing.network_namespace import fresh_network_namespace
-from pyminuteman.vips.desired import NameRecord
+from pyminuteman.vips.table.desired import NameRecord
 from tests.support.dns.serving import FOO, HERE, SECONDS, serving
 from tests.support.tools import needs, root, tool
 from tests.support.waiting import until, until_async

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.conftest import ROOT
 from tests.support.documents import blocks, steps

@@ -5,9 +5,9 @@ import ssl
 import pytest
 import trustme
 
-from pyminuteman.health.attempts import attempt
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.results import NOT_MADE, Result
+from pyminuteman.health.running.attempts import attempt
 from pyminuteman.health.targets import target_of
 from pyminuteman.ipvs import Protocol
 from pyminuteman.sources.document import read_document

@@ -9,9 +9,9 @@ import trio
 
 from pyminuteman.controller.backends.probes.schedule import Probe
 from pyminuteman.controller.backends.watchers.prober import check_of
-from pyminuteman.health.attempts import attempt
 from pyminuteman.health.options import HealthConfig
 from pyminuteman.health.results import Result
+from pyminuteman.health.running.attempts import attempt
 from pyminuteman.health.targets import target_of
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.model import Backend

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.health.attempts import attempt
 from pyminuteman.health.hysteresis import CheckPolicy
+from pyminuteman.health.running.attempts import attempt
 from pyminuteman.health.targets import target_of
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
-from pyminuteman.health.exchanges import DatagramCheck, DNSCheck, StreamCheck
 from pyminuteman.health.hysteresis import Hysteresis
+from pyminuteman.health.kinds.exchanges import DatagramCheck, DNSCheck, StreamCheck
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.options import HealthConfig
 from pyminuteman.health.targets import permitted, suits, target_of

@@ -21,7 +21,7 @@ import pytest
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.host.interfaces.sockets import runs_vrrp
 from pyminuteman.host.journal import Journal
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import IPVSTable, Scope

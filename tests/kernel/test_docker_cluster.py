@@ -26,7 +26,7 @@ from benchmarks.sources.docker_guest import HALVES, answer, connected
 from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage
 from benchmarks.sources.engine_restart import two_hosts
 from pyminuteman.host.filter.containers import remove_rules
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest

@@ -22,7 +22,7 @@ import pytest
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.membership import Key, save_key_file
-from pyminuteman.vips.allocation import DEFAULT_ZONE
+from pyminuteman.vips.naming.allocation import DEFAULT_ZONE
 from tests.conftest import ROOT
 from tests.support.balanced_host import Server
 from tests.support.kernel import ip, ipvsadm

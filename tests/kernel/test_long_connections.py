@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.host.knocks import knock_at_servers
+from pyminuteman.host.connections.knocks import knock_at_servers
 from pyminuteman.ipvs.connections import Connection
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost

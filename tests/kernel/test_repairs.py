@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.host.conntrack import find_flows
+from pyminuteman.host.kernel_calls.conntrack import find_flows
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SIZE, VIPS, BalancedHost
 from tests.support.patience import PATIENT_DAEMONS

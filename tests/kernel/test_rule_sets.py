@@ -28,9 +28,9 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service
 from pyminuteman.node.parts import kernel_parts
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, BackendKey
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.support.host_namespaces import Greeter, Inside, greeting
 from tests.support.kernel import ip

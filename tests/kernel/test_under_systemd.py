@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.ipvs import IPVSTable, Scope
 from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.owned_namespaces import run_lines

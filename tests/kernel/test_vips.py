@@ -18,12 +18,12 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.dns_server.responder import DEFAULT_ZONE, Responder
 from pyminuteman.dns_server.server import DNSServer
 from pyminuteman.ipvs import IPVSTable, Scope
-from pyminuteman.vips.allocation import IPV4_RANGE
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName, VIPSettings
+from pyminuteman.vips.naming.allocation import IPV4_RANGE
 from pyminuteman.vips.policy import Policy
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from tests.support.kernel import ip
 from tests.support.listeners import end_listener
 from tests.support.waiting import PATIENCE_SECONDS

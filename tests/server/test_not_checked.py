@@ -16,9 +16,9 @@ from pyminuteman.ipvs import Protocol
 from pyminuteman.server.answers import dump_chunks
 from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import observation
 
 BACKEND = Backend("10.0.0.1", 514)

@@ -12,9 +12,9 @@ from pyminuteman.server.answers import dump_chunks
 from pyminuteman.sources.docker.listening import without
 from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import observation
 
 

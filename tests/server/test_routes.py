@@ -15,8 +15,8 @@ from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.server.answers import dump
 from pyminuteman.views.node import status_view
-from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.table.desired import DesiredState
 from tests.api.double import DEAD, ME, NAMED, ONE, OTHER, WEB, Double, observation, record, unix_api
 from tests.api.wire import answered, http
 from tests.support.tools import USER

@@ -9,10 +9,10 @@ import pytest
 
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.probes import schedule
-from pyminuteman.vips import choice
-from pyminuteman.vips.choice import Candidate, Trouble
+from pyminuteman.vips.choosing import choice
+from pyminuteman.vips.choosing.choice import Candidate, Trouble
 from pyminuteman.vips.resolution import Reach, Resolution
-from pyminuteman.vips.slow_start import SlowStarts
+from pyminuteman.vips.table.slow_start import SlowStarts
 
 
 def silence_is_proof(patch: pytest.MonkeyPatch) -> None:

@@ -25,13 +25,13 @@ from pyminuteman.controller.claims.yielding import Yielding
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.kernel import held_back
 from pyminuteman.controller.kernel.intentions import NO_INTENTIONS
-from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.mesos import marathon_state
 from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.testing.simulation.balancing import run_seed
 from pyminuteman.testing.simulation.runner import seed_pool
-from pyminuteman.vips.choice import Trouble
+from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.claims import Claim
 
 SEEDS = 120

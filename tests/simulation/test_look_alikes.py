@@ -9,7 +9,7 @@ from pyminuteman.controller.backends.watchers import laggards
 from pyminuteman.host.second_chance import sampling
 from pyminuteman.testing.simulation import sampling_host
 from pyminuteman.testing.simulation.look_alikes import KINDS, run_seed
-from pyminuteman.vips import choice
+from pyminuteman.vips.choosing import choice
 
 ONCE_FALSE_ALARMS = (120, 139, 835, 1038, 308, 368)
 """In the first four, the clients change for all backends at once. In the others, the only sibling has just joined."""

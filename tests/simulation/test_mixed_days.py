@@ -6,7 +6,7 @@ import pytest
 
 from pyminuteman.controller.backends.evidence.probe_records import BackendProbes
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.health.host_faults import HostFaults
+from pyminuteman.health.faults.host_faults import HostFaults
 from pyminuteman.testing.simulation.mixed_days import flap_before_a_death, handshakes_in_flight, sick_checking_host
 
 FAULTS = {

@@ -13,7 +13,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.host.namespaces import enter
+from pyminuteman.host.netns.namespaces import enter
 from pyminuteman.ipvs.connections import parse_connections
 from tests.soak.checkers.requests import Failure
 

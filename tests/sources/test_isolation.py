@@ -14,9 +14,9 @@ import trio
 from pyminuteman import VIP, Backend, HealthCheck, VIPSettings
 from pyminuteman.controller.backends.checks.targets import checks_of_vip
 from pyminuteman.controller.claims.sources import PublishOptions
-from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import Result
+from pyminuteman.health.running.attempts import Attempt
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.consul.answers import read_catalog, read_instances
 from pyminuteman.sources.docker.vips import HostNetwork
@@ -169,8 +169,8 @@ def checks(monkeypatch):
         made.add(repr(check))
         return Attempt(Result.PASSED, took_seconds=0.003)
 
-    monkeypatch.setattr("pyminuteman.health.runner.attempt", attempt)
-    monkeypatch.setattr("pyminuteman.health.runner.plain_connection", lambda _check: None)
+    monkeypatch.setattr("pyminuteman.health.running.runner.attempt", attempt)
+    monkeypatch.setattr("pyminuteman.health.running.runner.plain_connection", lambda _check: None)
     return made
 
 

@@ -16,7 +16,7 @@ from pyminuteman.sources.push_place import parse_place
 from pyminuteman.sources.tags import claimed_key
 from pyminuteman.vips.labels import parse_task_value
 from pyminuteman.vips.model import VIPKey, VIPName
-from pyminuteman.vips.names import dns_name
+from pyminuteman.vips.naming.names import dns_name
 
 READERS: dict[str, Callable[[str], object]] = {
     "tag": lambda text: claimed_key(f"vip={text}").host,

@@ -10,9 +10,9 @@ import pytest
 
 from pyminuteman import Destination, ServiceKey
 from pyminuteman.addresses import address_family, format_endpoint
-from pyminuteman.host import netlink, nfnetlink
-from pyminuteman.host.conntrack import open_netfilter
-from pyminuteman.host.tracked_connections import TrackingBackend
+from pyminuteman.host.connections.tracked_connections import TrackingBackend
+from pyminuteman.host.kernel_calls import netlink, nfnetlink
+from pyminuteman.host.kernel_calls.conntrack import open_netfilter
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, VIPS
 from tests.support.waiting import PATIENCE_SECONDS, until
 

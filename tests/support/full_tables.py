@@ -9,11 +9,11 @@ from pathlib import Path
 
 import trio
 
-from pyminuteman.health import host_tables
-from pyminuteman.health.attempts import attempt
 from pyminuteman.health.checks import TCPCheck
-from pyminuteman.health.host_faults import CONNTRACK, NEIGHBOURS_IPV4
+from pyminuteman.health.faults import host_tables
+from pyminuteman.health.faults.host_faults import CONNTRACK, NEIGHBOURS_IPV4
 from pyminuteman.health.results import Result
+from pyminuteman.health.running.attempts import attempt
 
 SET_UP = """
 ip link set lo up

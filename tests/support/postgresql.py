@@ -9,7 +9,7 @@ import socket
 import threading
 from pathlib import Path
 
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from tests.support.listeners import end_listener
 from tests.support.tools import missing
 

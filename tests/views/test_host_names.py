@@ -10,11 +10,11 @@ from pyminuteman.controller.claims.entries import HOST_NAME, ClaimTable, encode
 from pyminuteman.controller.operators.overrides import DRAIN, Override, Overrides, _packed, drain_key, read_overrides
 from pyminuteman.views.targets import BadTarget, find_backend, places_of
 from pyminuteman.views.vips import backends_view
+from pyminuteman.vips.choosing.host_names import ignored_by, parse_backend
 from pyminuteman.vips.claims import join
-from pyminuteman.vips.desired import DesiredTable
-from pyminuteman.vips.host_names import ignored_by, parse_backend
 from pyminuteman.vips.model import VIP, BackendKey
 from pyminuteman.vips.resolution import Adjustments, Reason
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import DEAD, ME, OTHER, WEB
 from tests.support.api.answers import texts
 from tests.support.api.named_claims import HERE, MOVED, claim, seen

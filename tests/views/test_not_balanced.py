@@ -13,10 +13,10 @@ from pyminuteman.node.errors import NotBalanced
 from pyminuteman.sources.base import SourceProblem, SourceState, SourceStatus
 from pyminuteman.views.not_balanced import shortfall
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName
 from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import ME, ONE, WEB, observation
 
 GOOD = VIP(WEB, (Backend(ONE.address, ONE.port),))

@@ -15,8 +15,8 @@ from pyminuteman.controller.restart import announce_shutdown
 from pyminuteman.node.tasks.common_settings import CommonSettings
 from pyminuteman.views.node import status_view
 from pyminuteman.vips.claims import Claim, join
-from pyminuteman.vips.desired import DesiredState, NameRecord
 from pyminuteman.vips.shown import shown_settings
+from pyminuteman.vips.table.desired import DesiredState, NameRecord
 from tests.api.double import observation
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.controller.virtual_cluster import open_cluster

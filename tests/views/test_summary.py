@@ -15,10 +15,10 @@ from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.views.vip_state import vip_state
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.resolution import Reach
-from pyminuteman.vips.state_times import VIPTimes
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
+from pyminuteman.vips.table.state_times import VIPTimes
 from tests.api.double import CLOCK, OTHER, WALL, record
 from tests.support.api.three_hosts import API, DRAIN, HOSTS, ONE, THREE, TWO, UP, WEB, desired, seen, summary
 

@@ -18,7 +18,7 @@ from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Obstacle
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Counters, ServiceFlags, ServiceKey
-from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.ipvs.traffic_history import TrafficHistory
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceState, SourceStatus
@@ -33,13 +33,13 @@ from pyminuteman.views.problems import node_state, problems, source_state
 from pyminuteman.views.traffic import history_view, service_text, statistics_view
 from pyminuteman.views.vips import legacy_vips_view
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
-from pyminuteman.vips.names import vip_name
-from pyminuteman.vips.one_packet import Masquerading
+from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Reach
-from pyminuteman.vips.state_times import VIPTimes
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
+from pyminuteman.vips.table.one_packet import Masquerading
+from pyminuteman.vips.table.state_times import VIPTimes
 from tests.api.double import CLOCK, DEAD, ME, NAMED, ONE, OTHER, THREE, TWO, WALL, WEB, Event, observation, record
 from tests.support.api.answers import backends, written
 

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.allocation import IPV4_RANGE, IPV6_RANGE, AddressRange
 from pyminuteman.vips.model import InvalidVIPError, VIPName
+from pyminuteman.vips.naming.allocation import IPV4_RANGE, IPV6_RANGE, AddressRange
 
 FOO, UPPER, BAR = VIPName("/foo", "marathon"), VIPName("/Foo", "marathon"), VIPName("bar", "foo")
 TINY = AddressRange.parse("11.0.0.0", "11.0.0.4")

@@ -19,12 +19,12 @@ from pyminuteman.sources import tags
 from pyminuteman.sources.document import parse_vip, plain_vip
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, VIPSettings
 from pyminuteman.vips.resolution import Reach
 from pyminuteman.vips.settings import SETTINGS, require_rows
 from pyminuteman.vips.shown import shown_settings
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.conftest import ROOT
 from tests.support.sources.labelled_vips import LISTEN, labelled, tagged
 

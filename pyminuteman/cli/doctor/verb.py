@@ -32,7 +32,7 @@ from pyminuteman.cli.terminal import clean, err, out, out_json, wants_color
 from pyminuteman.config.settings import Configuration
 from pyminuteman.doctor.diagnosis import examine, fix, undo
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.announcements import DEVICE
+from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.host.findings import Finding, Severity
 
 _COLORS: Final = {Severity.OK: "green", Severity.INFO: "blue", Severity.WARNING: "yellow", Severity.ERROR: "red"}

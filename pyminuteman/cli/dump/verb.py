@@ -27,7 +27,7 @@ from pyminuteman.cli.options import PATH, Number, Seconds
 from pyminuteman.cli.terminal import err, out
 from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.announcements import DEVICE
+from pyminuteman.host.announcing.announcements import DEVICE
 
 _MODE: Final = 0o600
 _STATE: Final = Path("/var/lib/minuteman")

@@ -29,8 +29,8 @@ from pyminuteman.ipvs import (
     Service,
     ServiceKey,
 )
+from pyminuteman.ipvs.planning.weight_zero import can_hold_weight_0, service_to_hold
 from pyminuteman.ipvs.snapshot import pack_service
-from pyminuteman.ipvs.weight_zero import can_hold_weight_0, service_to_hold
 
 _POLL_SECONDS = 0.5
 

@@ -18,7 +18,7 @@ from pyminuteman.ipvs import (
     NoSuchService,
     ServiceKey,
 )
-from pyminuteman.ipvs.half_open import Statistics
+from pyminuteman.ipvs.searching.half_open import Statistics
 
 _POLL_SECONDS = 1.0
 

@@ -11,7 +11,7 @@ from pyminuteman.host.floating.leases import DeviceAddress
 from pyminuteman.host.interfaces.messages import DEFAULT_ROUTE_BITS
 from pyminuteman.host.interfaces.own_addresses import INTERNAL_DEVICE
 from pyminuteman.host.interfaces.survey import HostAddress
-from pyminuteman.vips.allocation import IPV6_RANGE
+from pyminuteman.vips.naming.allocation import IPV6_RANGE
 
 VIP_RANGES: Final = tuple(map(IPv4Network, ("198.18.0.0/15", "10.198.0.0/15", "100.126.0.0/15", "172.30.0.0/15")))
 """The first is reserved for benchmarks (RFC 2544) and so belongs to nobody, but some proxies and VPNs use it."""

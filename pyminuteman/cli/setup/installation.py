@@ -27,7 +27,7 @@ from pyminuteman.dns_server.resolv_conf import read_resolv_conf
 from pyminuteman.doctor.limits import timeout_above
 from pyminuteman.doctor.reach import check_dns_port, probe_tcp
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.announcements import VIPAddresses
+from pyminuteman.host.announcing.announcements import VIPAddresses
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.interfaces.survey import global_addresses

@@ -9,7 +9,7 @@ from typing import Any, Final
 from pyminuteman.addresses import Endpoint
 from pyminuteman.cli.kernel_table.toml_writer import toml_value
 from pyminuteman.sources.docker.labels import FRAMEWORK
-from pyminuteman.vips.allocation import DEFAULT_ZONE
+from pyminuteman.vips.naming.allocation import DEFAULT_ZONE
 
 HEADER: Final = "# Written by 'minuteman init' or 'minuteman join'."
 CONTAINER_ZONE: Final = f"{FRAMEWORK}.{DEFAULT_ZONE}"

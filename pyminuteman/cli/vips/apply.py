@@ -28,11 +28,11 @@ from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_eff
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.host.masquerading import found_masquerading
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Scope, Snapshot
-from pyminuteman.ipvs.shrinkage import shrinkage
+from pyminuteman.ipvs.planning.shrinkage import shrinkage
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.host_names.saved_addresses import SavedAddresses
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 
 _KEPT_SHOWN: Final = 10
 _SAVED_ADDRESSES: Final = Path("/run/minuteman-host-names.json")

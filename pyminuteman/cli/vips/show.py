@@ -15,7 +15,7 @@ from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
 from pyminuteman.cli.vips.views import format_vips, plain_state, remarks, scheduler_warnings
 from pyminuteman.ipvs import format_table
 from pyminuteman.sources.base import Source
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.table.desired import DesiredTable
 
 
 @click.command("show", epilog=options.examples("minuteman vips show --source file:/etc/minuteman/vips.d"))

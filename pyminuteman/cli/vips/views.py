@@ -10,15 +10,15 @@ from pyminuteman.addresses import format_endpoint
 from pyminuteman.cli.kernel_table.desired import to_plain
 from pyminuteman.controller.kernel.held_back import describe_loss
 from pyminuteman.ipvs import Destination, Scope, Service
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.ipvs.schedulers import SCHEDULERS
-from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.sources.base import BackendName, SourceProblem
 from pyminuteman.sources.document import plain_vip
-from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey, VIPName
 from pyminuteman.vips.policy import forbidden_kind
 from pyminuteman.vips.resolution import Reason, Resolution
 from pyminuteman.vips.settings import settings_text
+from pyminuteman.vips.table.desired import DesiredState
 
 
 def remarks(state: DesiredState) -> list[str]:

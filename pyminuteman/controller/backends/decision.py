@@ -13,7 +13,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.evidence.probe_records import HostProbes
 from pyminuteman.controller.backends.evidence.shared_results import Pair, VIPVerdict
 from pyminuteman.controller.backends.knowledge import Knowledge
-from pyminuteman.vips.choice import Trouble
+from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Adjustments, Reach, Reason
 

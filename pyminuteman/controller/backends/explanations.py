@@ -7,9 +7,9 @@ from typing import Final
 from pyminuteman.controller.backends.checks.verdicts import reason_of
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.results import Result
-from pyminuteman.vips.choice import Trouble
+from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.places import possible_places
 from pyminuteman.vips.model import BackendKey, VIPKey
-from pyminuteman.vips.places import possible_places
 from pyminuteman.vips.resolution import Reason
 
 _FOUND_BY_PROBES: Final = frozenset({Reason.EJECTED, Reason.NEVER_ANSWERED})

@@ -11,7 +11,7 @@ from pyminuteman.controller.backends.evidence.comparison import Lag
 from pyminuteman.controller.backends.evidence.shared_results import Nodes, Pair, Said, VIPVerdict
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.monitor import Health
-from pyminuteman.vips.choice import Trouble
+from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 from pyminuteman.vips.resolution import Adjustments, BackendTarget
 

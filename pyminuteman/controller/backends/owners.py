@@ -23,7 +23,7 @@ from pyminuteman.ipvs import Protocol
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.protocol.members import Member
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.table.desired import DesiredTable
 
 PREFIX: Final = "addresses/"
 ADDRESSES_MAX: Final = 256

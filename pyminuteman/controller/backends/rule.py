@@ -4,8 +4,8 @@
 2. :func:`grade_host` grades a member's host. Gossip is an early warning, and what this host sees for itself has the last word.
 3. :func:`grade_unchecked` grades a backend whose check has no result yet. That never takes out one that is in use.
 
-What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choice`. A new kind of
-evidence is a field of :class:`Evidence` and a function that grades it. The worst grade counts.
+What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choosing.choice`. A new kind
+of evidence is a field of :class:`Evidence` and a function that grades it. The worst grade counts.
 
 A client's failing connection only makes this host probe. How its accepted connections fare is the weakest doubt, and no more.
 """
@@ -19,7 +19,7 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.evidence.comparison import Lag
 from pyminuteman.controller.backends.evidence.probe_records import BackendProbes
 from pyminuteman.health.results import Result
-from pyminuteman.vips.choice import Trouble
+from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.resolution import Reach
 
 _OF_LAG: Final = {None: Trouble.NONE, Lag.ON_TRIAL: Trouble.ON_TRIAL, Lag.PASSED_OVER: Trouble.LAGGING}

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from pyminuteman.addresses import NodeId, address_family, canonical_address
 from pyminuteman.kv.store import Entry
 from pyminuteman.vips.address_book import AddressBook, NameInFamily
-from pyminuteman.vips.desired import NameRecord
+from pyminuteman.vips.table.desired import NameRecord
 
 PREFIX: Final = "address/"
 _PUBLISHERS: Final = 3

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from pyminuteman.vips.failures import failing
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Reason, Resolution
+from pyminuteman.vips.table.failures import failing
 
 
 class Failures(NamedTuple):

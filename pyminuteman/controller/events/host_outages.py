@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 
 from pyminuteman._util.strings import counted
 from pyminuteman.controller.event_log import EventMessage
-from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Reason
-from pyminuteman.vips.sorted_map import differing
+from pyminuteman.vips.table.desired import DesiredState
+from pyminuteman.vips.table.sorted_map import differing
 
 _CAUSES: Final = {
     Reason.SUSPECT: "is unreachable",

@@ -17,12 +17,12 @@ from pyminuteman.controller.event_log import Describe, EventMessage
 from pyminuteman.controller.events.edits import Edits
 from pyminuteman.controller.events.failure_history import FailureHistory
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.failures import count_working, failing
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Exclusion, FailedOpen, Reason, Resolution
 from pyminuteman.vips.shown import with_title
-from pyminuteman.vips.sorted_map import differing
+from pyminuteman.vips.table.desired import DesiredState
+from pyminuteman.vips.table.failures import count_working, failing
+from pyminuteman.vips.table.sorted_map import differing
 
 Why = Callable[[VIPKey, BackendKey, Reason], str]
 """Returns the words of the check or probe that has found a failure; empty if there are none."""

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.ipvs import ForwardingMethod, ServiceKey
-from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.table.desired import DesiredState
 
 _BACKENDS_MAX: Final = 4
 

@@ -13,10 +13,10 @@ from pyminuteman.controller.kernel.held_back import QUIET_SECONDS, Unsettled
 from pyminuteman.controller.kernel.intentions import Author, Intentions, listed_backends, read_sizes
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution
-from pyminuteman.vips.sorted_map import differing
+from pyminuteman.vips.table.desired import DesiredState
+from pyminuteman.vips.table.sorted_map import differing
 
 
 class _Permit(NamedTuple):

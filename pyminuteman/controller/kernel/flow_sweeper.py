@@ -12,10 +12,10 @@ import trio
 from pyminuteman.controller.kernel.problems import Problems
 from pyminuteman.controller.kernel.stranded_flows import Search, searches, services_to_search
 from pyminuteman.controller.kernel.sync_steps import SyncResult
-from pyminuteman.host.conntrack import delete_flows, find_flows
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import StepStatus
-from pyminuteman.host.nfnetlink import Flow
+from pyminuteman.host.kernel_calls.conntrack import delete_flows, find_flows
+from pyminuteman.host.kernel_calls.nfnetlink import Flow
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.sources.backoff import Backoff
 

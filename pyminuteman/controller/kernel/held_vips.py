@@ -1,7 +1,7 @@
 """Hands the destinations whose removal is held back to the desired table, which then gives them their weights. Pure.
 
 1. After a sync, :attr:`HeldVIPs.vips` has those destinations as backends of their VIPs. The caller passes that to
-   :meth:`~pyminuteman.vips.desired.DesiredTable.hold`, and later states have them like any other backend.
+   :meth:`~pyminuteman.vips.table.desired.DesiredTable.hold`, and later states have them like any other backend.
 2. While a service's loss is held back, its held destinations get the weights of such a state. They do not if that would
    close the service, because after a restart nothing would open it again (rule 4).
 3. They count as a loss whatever their weight is. Otherwise a server's restart would remove it for as long as a registry fails.
@@ -16,13 +16,13 @@ from itertools import chain
 
 from pyminuteman.controller.kernel.held_back import Losses, packed_endpoint
 from pyminuteman.ipvs import ServiceKey, Snapshot
+from pyminuteman.ipvs.planning.weight_zero import service_to_hold
 from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, WEIGHT, WEIGHT_0, Entry, destination_rows
 from pyminuteman.ipvs.snapshot import pack_service
-from pyminuteman.ipvs.weight_zero import service_to_hold
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.choosing.places import possible_places
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, VIPKey
-from pyminuteman.vips.places import possible_places
 from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.table.desired import DesiredState
 
 
 class HeldVIPs:

@@ -22,7 +22,7 @@ from pyminuteman.ipvs import ServiceKey
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution
-from pyminuteman.vips.sorted_map import differing
+from pyminuteman.vips.table.sorted_map import differing
 
 _RETRY: Final = Backoff(first_seconds=0.5, most_seconds=60.0)
 _HASH_CLIENTS: Final = frozenset({"sh", "mh"})

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import NodeId
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.table.desired import DesiredState
 
 
 class Author(NamedTuple):

@@ -30,7 +30,7 @@ from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Severity, StepStatus
-from pyminuteman.host.namespace_directory import DIRECTORY, NAMESPACES_MAX, Entry, Look, look
+from pyminuteman.host.netns.namespace_directory import DIRECTORY, NAMESPACES_MAX, Entry, Look, look
 from pyminuteman.host.setup import HostSetup
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceError

@@ -14,8 +14,8 @@ import trio
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 
 
 class OwnPorts:

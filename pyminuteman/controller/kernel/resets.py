@@ -1,4 +1,4 @@
-"""Resets the connections of backends that were removed, at both ends (:mod:`pyminuteman.host.knocks`).
+"""Resets the connections of backends that were removed, at both ends (:mod:`pyminuteman.host.connections.knocks`).
 
 IPVS only forgets them. A client that is waiting for an answer would hang, and a server would keep the session.
 """
@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 import trio
 
 from pyminuteman._util.nurseries import open_background
+from pyminuteman.host.connections.knocks import knock_at_clients, knock_at_servers
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.knocks import knock_at_clients, knock_at_servers
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.connections import Connection
-from pyminuteman.ipvs.cuts import OPENING
+from pyminuteman.ipvs.searching.cuts import OPENING
 from pyminuteman.vips.model import BackendKey
 
 _FIRST_PAUSE_SECONDS: Final = 0.05

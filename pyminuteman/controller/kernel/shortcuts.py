@@ -18,11 +18,11 @@ from pyminuteman.host.filter.containers import STEP, ReplyRules
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.host.hairpin import set_hairpin
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.choosing.places import place_inside
 from pyminuteman.vips.model import BackendKey, VIPKey
-from pyminuteman.vips.places import place_inside
 from pyminuteman.vips.resolution import Resolution
-from pyminuteman.vips.sorted_map import differing
+from pyminuteman.vips.table.desired import DesiredState
+from pyminuteman.vips.table.sorted_map import differing
 
 _RETRY_SECONDS: Final = (0.05, 0.5, 2.0, 6.0)
 """The last wait outlasts a stale neighbour entry (delay_first_probe_time). After it, the next audit tries again."""

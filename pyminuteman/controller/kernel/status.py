@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from pyminuteman.controller.kernel.histogram import SYNC_BOUNDS, Histogram
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

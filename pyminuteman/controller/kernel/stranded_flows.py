@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from pyminuteman.controller.kernel.sync_steps import SyncResult
-from pyminuteman.host.nfnetlink import Flow, RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
 from pyminuteman.ipvs import AddService, EditService, ForwardingMethod, Plan, Protocol, ServiceFlags, ServiceKey, Snapshot
 from pyminuteman.ipvs.records import Command
 

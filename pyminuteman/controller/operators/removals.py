@@ -21,10 +21,10 @@ from pyminuteman.controller.claims.entries import WRITTEN
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.intentions import HeldElsewhere, lines_of, listed_backends, read_sizes
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.kv.operations import Assign, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.table.desired import DesiredState
 
 CONFIRMED: Final = "confirmed/"
 HELD_BACK: Final = "held-back"

@@ -30,7 +30,7 @@ from pyminuteman.controller.refusals import NO_REFUSALS, Refusals
 from pyminuteman.controller.second_chance.nudges import WAIT_SECONDS, Nudges
 from pyminuteman.controller.second_chance.withdrawals import Withdrawals, about_to_lose
 from pyminuteman.health.results import Result
-from pyminuteman.host.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.ipvs import Protocol

@@ -16,7 +16,7 @@ from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import address_family
-from pyminuteman.host.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.vips.model import VIPKey

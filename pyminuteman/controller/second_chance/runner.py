@@ -28,12 +28,12 @@ from pyminuteman.controller.kernel.rules_keeper import RuleSet
 from pyminuteman.controller.refusals import Refusals
 from pyminuteman.controller.second_chance.chances import Chances, has_second_chance
 from pyminuteman.controller.second_chance.stale_flows import FlowChanges, StaleFlows
-from pyminuteman.health.refusals import note_refusal
-from pyminuteman.host.conntrack import delete_flows, find_flows, keep_reset_handshakes, load_module
+from pyminuteman.health.kinds.refusals import note_refusal
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.sets import family_of
 from pyminuteman.host.findings import StepStatus
-from pyminuteman.host.nfnetlink import Flow, RawEndpoint
+from pyminuteman.host.kernel_calls.conntrack import delete_flows, find_flows, keep_reset_handshakes, load_module
+from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
 from pyminuteman.host.options import EngineName
 from pyminuteman.host.second_chance.filter import RetryFilter
 from pyminuteman.host.second_chance.listener import Failure, Listener, SampleReader
@@ -42,10 +42,10 @@ from pyminuteman.host.second_chance.rules import DATAGRAMS, STEP
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, VIPKey
 from pyminuteman.vips.resolution import Resolution
-from pyminuteman.vips.sorted_map import differing
+from pyminuteman.vips.table.desired import DesiredState
+from pyminuteman.vips.table.sorted_map import differing
 
 _RETRY: Final = Backoff(first_seconds=0.5, most_seconds=60.0)
 _READ_PAUSE_SECONDS: Final = 0.005

@@ -12,13 +12,13 @@ from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
 from pyminuteman.controller.second_chance.chances import has_second_chance
-from pyminuteman.host.nfnetlink import Flow, RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.choosing.places import possible_places
 from pyminuteman.vips.model import Backend, VIPKey
-from pyminuteman.vips.places import possible_places
 from pyminuteman.vips.resolution import Reason, Resolution
-from pyminuteman.vips.sorted_map import differing
+from pyminuteman.vips.table.desired import DesiredState
+from pyminuteman.vips.table.sorted_map import differing
 
 _FAILURES: Final = frozenset({Reason.EJECTED, Reason.UNHEALTHY, Reason.SUSPECT, Reason.DOWN, Reason.LEFT, Reason.SHUT_DOWN})
 _WAIT_SECONDS: Final = 5.0

@@ -1,4 +1,8 @@
-"""The packet filter: the rules of the VIPs and the rule in Docker's chain, and the one way to run nft and iptables (``tool``).
+"""The packet filter rules of the VIPs. ``firewall`` applies them as a ``step`` of set-up, through the one ``tool``.
 
-The rules of the second chance are with the rest of it, in :mod:`pyminuteman.host.second_chance`.
+- ``sets`` lists the VIPs. ``nft_table`` and ``nft_chains`` make the rules for nftables, and ``iptables_rules`` and ``clamp``
+  for iptables. ``containers`` has those in Docker's chain.
+- ``watch`` notices changes by others, and ``found`` keeps the rules of a host without a daemon.
+
+The rules of the second chance are in :mod:`pyminuteman.host.second_chance`.
 """

@@ -17,8 +17,8 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman._system.libc import libc
-from pyminuteman.host import netlink, nfnetlink
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.kernel_calls import netlink, nfnetlink
+from pyminuteman.host.netns.namespaces import in_namespace
 
 _GET_GENERATION: Final = 10 << 8 | 16  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN
 _GENERATION_ID: Final = 1

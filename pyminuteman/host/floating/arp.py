@@ -15,13 +15,13 @@ from collections.abc import Collection
 from struct import Struct
 from typing import Final, NamedTuple
 
-from pyminuteman.host import netlink
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.floating.lan import Device
 from pyminuteman.host.floating.leases import index_of
 from pyminuteman.host.interfaces.links import LINK
 from pyminuteman.host.journal import Journal, namespace_id
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.kernel_calls import netlink
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.sysctls import how_to_set, read_sysctl
 
 STEP: Final = "arp"

@@ -6,9 +6,9 @@ import socket
 from collections.abc import Collection
 from typing import Final
 
-from pyminuteman.host import netlink
 from pyminuteman.host.floating.leases import decode_address
 from pyminuteman.host.interfaces.messages import DELETE_ADDRESS, NEW_ADDRESS
+from pyminuteman.host.kernel_calls import netlink
 
 _GROUPS: Final = 0x1 | 0x10 | 0x100
 """RTMGRP_LINK, RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR."""

@@ -13,7 +13,7 @@ from pyminuteman.host.floating.arp import how_to_correct_arp, wrong_arp_settings
 from pyminuteman.host.floating.forwarding import why_not_forwarding
 from pyminuteman.host.floating.lan import Lan, all_devices, find_lan, why_unusable
 from pyminuteman.host.floating.leases import DeviceAddress, read_addresses, used_by_others
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.options import HostSettings
 
 _WHY: Final = (

@@ -10,10 +10,10 @@ from struct import Struct
 from typing import Final
 
 from pyminuteman.addresses import parse_address
-from pyminuteman.host import netlink
 from pyminuteman.host.floating.leases import DeviceAddress
 from pyminuteman.host.interfaces.gateways import gateway_of
 from pyminuteman.host.interfaces.links import GET_LINK, IFF_UP, IFLA_IFNAME, LINK, kind_of
+from pyminuteman.host.kernel_calls import netlink
 
 # The numbers and layouts of include/uapi/linux/{rtnetlink,if_link,if,if_arp}.h.
 _COUNTER: Final = Struct("=Q")

@@ -14,10 +14,10 @@ from errno import EADDRNOTAVAIL, ENODEV
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 
-from pyminuteman.host import netlink
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.interfaces import messages
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.kernel_calls import netlink
+from pyminuteman.host.netns.namespaces import in_namespace
 
 LEASE_SECONDS: Final = 10
 """Longer than a restart of the daemon takes. Until it ends, a host whose daemon has died serves clients from its last table."""

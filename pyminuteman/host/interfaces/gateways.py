@@ -11,8 +11,8 @@ from struct import Struct
 from typing import Final
 
 from pyminuteman.addresses import format_address, parse_address
-from pyminuteman.host import netlink
 from pyminuteman.host.interfaces.messages import GET_ROUTE
+from pyminuteman.host.kernel_calls import netlink
 
 # The numbers and layouts of include/uapi/linux/{rtnetlink,neighbour}.h.
 _ROUTE: Final = Struct("=BB10x")

@@ -1,6 +1,6 @@
 """Reads and changes devices, addresses and routes, by rtnetlink(7). Calls block.
 
-Not thread safe; :class:`~pyminuteman.host.announcements.VIPAddresses` has the lock.
+Not thread safe; :class:`~pyminuteman.host.announcing.announcements.VIPAddresses` has the lock.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from struct import Struct
 from types import TracebackType
 from typing import Final, Self
 
-from pyminuteman.host import netlink
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.interfaces import messages
 from pyminuteman.host.interfaces.messages import LOCAL_TABLE, LOOPBACK_INDEX, MAIN_TABLE, SCOPE_HOST, Address, Route
-from pyminuteman.host.netlink import Request
+from pyminuteman.host.kernel_calls import netlink
+from pyminuteman.host.kernel_calls.netlink import Request
 
 DEVICE_NAME_MAX: Final = 15
 """In bytes: IFNAMSIZ without the terminating NUL."""

@@ -10,7 +10,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import format_address, parse_address
-from pyminuteman.host.netlink import APPEND, CREATE, NESTED, REPLACE, Request, attribute, attributes
+from pyminuteman.host.kernel_calls.netlink import APPEND, CREATE, NESTED, REPLACE, Request, attribute, attributes
 
 NEW_ADDRESS, DELETE_ADDRESS, GET_ADDRESS = 20, 21, 22
 _NEW_ROUTE, _DELETE_ROUTE, GET_ROUTE = 24, 25, 26

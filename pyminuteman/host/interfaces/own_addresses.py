@@ -9,7 +9,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final
 
 from pyminuteman.host.interfaces.messages import ADDRESS, FOREVER, GET_ADDRESS, Address, decode_address
-from pyminuteman.host.netlink import DUMP, request
+from pyminuteman.host.kernel_calls.netlink import DUMP, request
 
 INTERNAL_DEVICE: Final = re.compile(
     r"docker.*|(podman|cni|cni-podman|virbr|lxcbr|lxdbr|incusbr|kube-ipvs)\d+|br-[0-9a-f]{12}|nodelocaldns"

@@ -9,7 +9,7 @@ from typing import Final
 
 from pyminuteman.addresses import format_address
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 
 _UNCONNECTED: Final = frozenset({"06", "07", "0A"})
 """TCP_TIME_WAIT, TCP_CLOSE and TCP_LISTEN of include/net/tcp_states.h. UDP has the same numbers."""

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from pyminuteman.host.interfaces.links import LOOPBACK
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 
 _SIOCGIFADDR: Final = 0x8915  # linux/sockios.h
 _REQUEST: Final = struct.Struct("16s24x")  # struct ifreq of linux/if.h

@@ -8,7 +8,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman.host.interfaces.messages import ADDRESS, GET_ADDRESS, GET_ROUTE, decode_address, decode_route
-from pyminuteman.host.netlink import DUMP, attributes, request
+from pyminuteman.host.kernel_calls.netlink import DUMP, attributes, request
 
 _ROUTE_BYTES: Final = 12
 _RTA_DST, _RTA_OIF = 1, 4

@@ -20,7 +20,7 @@ from typing import Final
 from pyminuteman.addresses import canonical_address
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.sets import RESET_MARK
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.second_chance.nudge import Nudge, packet_of
 from pyminuteman.host.second_chance.packets import Attempt
 

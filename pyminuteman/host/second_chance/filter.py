@@ -14,7 +14,7 @@ from pyminuteman.addresses import address_family
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.tool import IPTables, Nft, variants
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 from pyminuteman.host.options import EngineName
 from pyminuteman.host.second_chance import rules
 from pyminuteman.host.second_chance.listener import Listener

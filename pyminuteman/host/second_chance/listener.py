@@ -14,11 +14,11 @@ from contextlib import ExitStack, suppress
 from errno import ENOBUFS
 from typing import Final, NamedTuple
 
-from pyminuteman.host import nfnetlink
-from pyminuteman.host.conntrack import open_netfilter
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.netlink import ACKNOWLEDGE, DATAGRAM_MAX_BYTES, ask, attribute, messages
-from pyminuteman.host.nfnetlink import LOG, QUEUE
+from pyminuteman.host.kernel_calls import nfnetlink
+from pyminuteman.host.kernel_calls.conntrack import open_netfilter
+from pyminuteman.host.kernel_calls.netlink import ACKNOWLEDGE, DATAGRAM_MAX_BYTES, ask, attribute, messages
+from pyminuteman.host.kernel_calls.nfnetlink import LOG, QUEUE
 from pyminuteman.host.second_chance.carriers import Carriers
 from pyminuteman.host.second_chance.packets import COPY_BYTES, Attempt, Segment, attempt_of, is_icmp, segment_of
 from pyminuteman.host.second_chance.rules import SLOTS, STEP, check_group, queue_number, sample_group

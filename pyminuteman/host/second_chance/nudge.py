@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from pyminuteman._util.checksum import with_checksum
 from pyminuteman.addresses import IPV4, parse_address
-from pyminuteman.host.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 
 _TCP: Final = 6
 _HOPS: Final = 64

@@ -11,7 +11,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import format_address
-from pyminuteman.host.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 
 COPY_BYTES: Final = 160
 """Enough for an ICMP error with the longest IPv4 headers, and the ports of the packet that it quotes."""

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint, format_address, parse_address
-from pyminuteman.host import nfnetlink
 from pyminuteman.host.filter.tool import IPTables, Nft
-from pyminuteman.host.netlink import ACKNOWLEDGE, DUMP, NESTED, NETFILTER, attribute, attributes, request
+from pyminuteman.host.kernel_calls import nfnetlink
+from pyminuteman.host.kernel_calls.netlink import ACKNOWLEDGE, DUMP, NESTED, NETFILTER, attribute, attributes, request
 from pyminuteman.host.trace import iptables_save, nft_listing
 from pyminuteman.host.trace.legs import LOOPBACK
 from pyminuteman.host.trace.rules import Table

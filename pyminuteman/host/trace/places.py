@@ -13,7 +13,7 @@ from typing import Final
 from urllib.parse import quote
 
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 
 _ENGINES: Final = ("/var/run/docker.sock", "/run/podman/podman.sock")
 _TIMEOUT_SECONDS: Final = 10.0

@@ -8,9 +8,9 @@ from ipaddress import IPv4Interface, IPv6Interface
 from shlex import quote
 from typing import TypeVar
 
-from pyminuteman.host.announcements import DEVICE
+from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.host.interfaces.links import Announce, Link, Links
-from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.trace import kernel, rules
 from pyminuteman.host.trace.rules import Drop, Packet, Table

@@ -15,7 +15,7 @@ from shlex import quote
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.host.announcements import DEVICE
+from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.host.trace import advice
 from pyminuteman.host.trace.attempts import Attempt
 from pyminuteman.host.trace.legs import LOOPBACK, End, Legs, legs

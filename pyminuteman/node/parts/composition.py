@@ -25,8 +25,8 @@ from pyminuteman.sources.kinds import kind_of
 from pyminuteman.sources.options import parse_source
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.policy import ANYBODY, Networks, Policy, Rule
+from pyminuteman.vips.table.desired import DesiredTable
 
 PROGRAM: Final = "program"
 """The name of the source that holds the VIPs of :meth:`pyminuteman.node.Node.set_vips`."""

@@ -25,13 +25,13 @@ from pyminuteman.controller.kernel.rules_keeper import RuleSet, RulesKeeper
 from pyminuteman.controller.kernel.shortcuts import Shortcuts
 from pyminuteman.controller.second_chance.runner import SecondChance
 from pyminuteman.host.client_sources import usable_networks
+from pyminuteman.host.connections.tracked_connections import TrackingBackend
 from pyminuteman.host.filter import containers
 from pyminuteman.host.setup import HostSettings, HostSetup
-from pyminuteman.host.tracked_connections import TrackingBackend
 from pyminuteman.ipvs import DrainPolicy, IPVSTable, Scope, TableBackend
 from pyminuteman.node.parts.namespace_journal import NamespaceJournal
-from pyminuteman.vips.allocation import AddressRange
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.naming.allocation import AddressRange
+from pyminuteman.vips.table.desired import DesiredState
 
 if TYPE_CHECKING:
     from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, NamespaceSpec

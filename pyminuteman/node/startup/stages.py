@@ -54,7 +54,7 @@ from pyminuteman.node.tasks.traffic_watch import watch_traffic
 from pyminuteman.node.tasks.unsaved import UnsavedFiles
 from pyminuteman.node.waits import Waits
 from pyminuteman.sources.base import SourceState
-from pyminuteman.vips.allocation import IPV4_RANGE
+from pyminuteman.vips.naming.allocation import IPV4_RANGE
 
 if TYPE_CHECKING:
     from pyminuteman.controller.floating.keeper import LanKeeper

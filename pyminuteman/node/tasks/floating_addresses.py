@@ -32,7 +32,7 @@ from pyminuteman.host.setup import HostSetup
 from pyminuteman.host.trace.outside import Way
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.node.tasks.lost_connections import LostConnections
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.table.desired import DesiredState
 
 _REVIEW_SECONDS: Final = 0.25
 _GRACE_SECONDS: Final = 2.0

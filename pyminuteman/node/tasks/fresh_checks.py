@@ -15,9 +15,9 @@ from typing import Final
 import trio
 
 from pyminuteman.controller.loop import NodeRunner
-from pyminuteman.health.attempts import attempt
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.results import Result
+from pyminuteman.health.running.attempts import attempt
 from pyminuteman.membership import Delivered, LocalProtocolError
 from pyminuteman.vips.model import Backend, VIPKey
 from pyminuteman.vips.resolution import Reason

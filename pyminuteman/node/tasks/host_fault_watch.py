@@ -8,8 +8,8 @@ from typing import Final, NoReturn
 
 from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.health.host_faults import CONNTRACK, NEIGHBOURS_IPV4, NEIGHBOURS_IPV6, Fault
-from pyminuteman.health.this_host import full_table, present_faults
+from pyminuteman.health.faults.host_faults import CONNTRACK, NEIGHBOURS_IPV4, NEIGHBOURS_IPV6, Fault
+from pyminuteman.health.faults.this_host import full_table, present_faults
 
 _POLL_SECONDS: Final = 1.0
 _POLLS_PER_READING: Final = 3

@@ -18,9 +18,9 @@ import trio
 
 from pyminuteman.addresses import address_family
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.host.conntrack import delete_flows, find_flows
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.nfnetlink import Flow, RawEndpoint
+from pyminuteman.host.kernel_calls.conntrack import delete_flows, find_flows
+from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
 from pyminuteman.host.trace.kernel import route_to
 from pyminuteman.ipvs import Protocol
 from pyminuteman.ipvs.connections import Connection

@@ -16,8 +16,8 @@ from pyminuteman.controller.event_log import Emit
 from pyminuteman.dns_server.errors import PortTaken
 from pyminuteman.dns_server.forwarder import Forwarder
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.vips.allocation import DEFAULT_ZONE
-from pyminuteman.vips.desired import DesiredState, NameRecord
+from pyminuteman.vips.naming.allocation import DEFAULT_ZONE
+from pyminuteman.vips.table.desired import DesiredState, NameRecord
 
 _MAX_REPORTED: Final = 20
 _RETRY_SECONDS: Final = 2.0

@@ -12,9 +12,9 @@ from typing import Final
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus
 from pyminuteman.server.metrics.exposition import COUNTER, GAUGE, Metric, Values
-from pyminuteman.vips.failures import count_working, failing, outage
 from pyminuteman.vips.model import VIP, VIPKey
-from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.naming.names import vip_name
+from pyminuteman.vips.table.failures import count_working, failing, outage
 
 _Samples = dict[tuple[str, ...], float]
 _AWAY: Final = frozenset({MemberStatus.DOWN, MemberStatus.UNHEARD})

@@ -16,8 +16,8 @@ from pyminuteman.ipvs.service import Protocol
 from pyminuteman.server.metrics.exposition import COUNTER, GAUGE, HISTOGRAM, Metric, histogram, labelled
 from pyminuteman.server.metrics.subjects import service_label
 from pyminuteman.views.traffic import service_text, vips_by_service
+from pyminuteman.vips.choosing.places import possible_places
 from pyminuteman.vips.model import BackendKey, VIPKey
-from pyminuteman.vips.places import possible_places
 
 _ROWS_AT_ONCE: Final = 256
 _Numbers: TypeAlias = tuple[int, ...]

@@ -1,1 +1,6 @@
-"""VIPs from Docker or Podman containers (docs/sources/docker.md). Start at :mod:`~pyminuteman.sources.docker.source`."""
+"""VIPs from Docker or Podman containers (docs/sources/docker.md). Begin with ``source``.
+
+- ``containers`` keeps what the engine says, ``labels`` reads what they ask for, and ``vips`` builds the VIPs.
+- ``listening`` holds a container back until its server runs, and ``local_names`` follows the names in the engine's own DNS.
+- ``outline``, ``own_ports`` and ``pid_file`` cover an engine that is silent, restarts or has been stopped.
+"""

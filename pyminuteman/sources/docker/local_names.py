@@ -18,7 +18,7 @@ from pyminuteman.http_client import HttpError
 from pyminuteman.sources.docker.containers import Event
 from pyminuteman.sources.docker.labels import FRAMEWORK, read_labels
 from pyminuteman.sources.lenient_json import labels, rows, table, text
-from pyminuteman.vips.names import dns_name
+from pyminuteman.vips.naming.names import dns_name
 
 _ACTIONS: Final = frozenset({"start", "restart", "restore", "die", "died", "rename", "connect", "disconnect"})
 _WITHOUT_NAMES: Final = frozenset({"bridge", "host", "none", "podman"})

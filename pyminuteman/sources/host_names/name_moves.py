@@ -1,7 +1,8 @@
 """Remembers for a few seconds which addresses a host name has left. Pure.
 
 A VIP that refuses clients rather than use an unchecked backend would be closed from each new answer until its first checks
-have passed. So it keeps the previous addresses as backups, and :mod:`pyminuteman.vips.choice` uses them only during that wait.
+have passed. So it keeps the previous addresses as backups, and :mod:`pyminuteman.vips.choosing.choice` uses them only during
+that wait.
 
 1. Only an answer with a new address keeps any, because only a new address waits for its check.
 2. Only the addresses of the answer before it are kept. Those of two earlier answers could be two writers.

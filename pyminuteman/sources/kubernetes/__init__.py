@@ -1,1 +1,4 @@
-"""VIPs from Kubernetes Services (docs/sources/kubernetes.md). Start at :mod:`~pyminuteman.sources.kubernetes.source`."""
+"""VIPs from Kubernetes Services (docs/sources/kubernetes.md). Begin with ``source``.
+
+It finds its server through ``access``, and follows the ``objects`` by ``watching``. ``service_vips`` builds the VIPs.
+"""

@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 
 from pyminuteman.controller.backends.checks.running import CheckKey
 from pyminuteman.controller.backends.probes.schedule import Probe, Probes
-from pyminuteman.health.attempts import _STALL_FRACTION
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.hysteresis import Hysteresis
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.results import Result
+from pyminuteman.health.running.attempts import _STALL_FRACTION
 from pyminuteman.testing.simulation.machines import Machines, Reply
 from pyminuteman.vips.model import BackendKey
 

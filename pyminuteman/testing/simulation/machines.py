@@ -10,7 +10,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.health.host_faults import CONNTRACK, HostFaults, Table
+from pyminuteman.health.faults.host_faults import CONNTRACK, HostFaults, Table
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs.records import DESTINATION
 from pyminuteman.testing.fake_kernel import FakeKernel

@@ -18,9 +18,9 @@ from pyminuteman.host.second_chance.packets import Segment
 from pyminuteman.ipvs import Destination
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, BackendKey
 from pyminuteman.vips.resolution import Reach, Reason
+from pyminuteman.vips.table.desired import DesiredTable
 
 OWN_ADDRESS: Final = "10.0.0.1"
 _SAMPLES_PER_SECOND, _SAMPLES_OF_A_BACKEND = 200, 20  # as in pyminuteman.host.second_chance.sampling

@@ -7,7 +7,7 @@ from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus
 from pyminuteman.views.problems.cluster import absent_nodes
 from pyminuteman.views.problems.wording import LISTED_MAX, Found, rest
-from pyminuteman.vips.host_names import ignored_by
+from pyminuteman.vips.choosing.host_names import ignored_by
 from pyminuteman.vips.model import BackendKey
 
 

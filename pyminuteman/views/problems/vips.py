@@ -15,14 +15,14 @@ from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.problems.wording import LISTED_MAX, Found, forget_command, rest
 from pyminuteman.views.vip_state import is_failure, vip_state
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.failures import count_working
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
-from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Refusal, RefusalReason
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 from pyminuteman.vips.shown import with_title
-from pyminuteman.vips.slow_start import kernel_scheduler
-from pyminuteman.vips.state_times import VIPTimes
+from pyminuteman.vips.table.failures import count_working
+from pyminuteman.vips.table.slow_start import kernel_scheduler
+from pyminuteman.vips.table.state_times import VIPTimes
 
 _REMEDIES: Final = {
     RefusalReason.NO_RULE: "Add a [[policy.rule]] for that source",

@@ -23,8 +23,8 @@ from pyminuteman.node.tasks import address_list
 from pyminuteman.node.tasks.address_list import AddressList
 from pyminuteman.views.node import status_view
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, VIPKey
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.controller.kernel_rig import WEB
 from tests.controller.virtual_cluster import Node
 from tests.support.controller.cluster_steps import ANN, all_have

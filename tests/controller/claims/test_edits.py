@@ -14,10 +14,10 @@ from pyminuteman.controller.claims.entries import ClaimTable, changes
 from pyminuteman.controller.claims.own import SourceSnapshot, own_claims
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.sources.base import SourceState
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.policy import Networks, Policy, Rule
+from pyminuteman.vips.table.desired import DesiredTable
 
 ME = NodeId(b"m" * 16)
 ONE, TWO, LOOPBACK = "10.0.0.1", "10.0.0.2", "127.0.0.1"

@@ -11,10 +11,10 @@ from pyminuteman.addresses import IPV4
 from pyminuteman.controller.claims.kept_addresses import PREFIX, KeptAddresses, Move, honours_records
 from pyminuteman.kv.store import Entry
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.allocation import AddressRange
-from pyminuteman.vips.desired import NameRecord
 from pyminuteman.vips.model import VIPName
-from pyminuteman.vips.names import dns_name
+from pyminuteman.vips.naming.allocation import AddressRange
+from pyminuteman.vips.naming.names import dns_name
+from pyminuteman.vips.table.desired import NameRecord
 from tests.controller.virtual_cluster import open_cluster
 from tests.support.messages import node_id
 from tests.support.virtual_time import on_virtual_clock

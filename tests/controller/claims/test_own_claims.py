@@ -15,9 +15,9 @@ from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnaps
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
+from pyminuteman.vips.table.desired import DesiredTable
 
 ME, OTHER = NodeId(b"\1" * 16), NodeId(b"\2" * 16)
 HERE, THERE = "10.0.0.1", "10.0.0.2"

@@ -12,10 +12,10 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.events.changes import KERNEL_SECONDS, ChangeEvents
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.policy import Refusal, RefusalReason
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 
 pytestmark = pytest.mark.trio
 

@@ -17,9 +17,9 @@ from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.views.node import status_view
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.resolution import Adjustments, Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.support.patience import PATIENT_NODE
 from tests.support.waiting import until_async
 

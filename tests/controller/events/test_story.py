@@ -13,11 +13,11 @@ from pyminuteman.controller.events.changes import ChangeEvents
 from pyminuteman.controller.events.failure_history import Failures
 from pyminuteman.controller.events.flood import LINES_MAX, WINDOW_SECONDS
 from pyminuteman.controller.events.messages import vip_events
-from pyminuteman.vips.choice import Trouble
+from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Reach, Reason
+from pyminuteman.vips.table.desired import DesiredTable
 
 pytestmark = pytest.mark.trio
 

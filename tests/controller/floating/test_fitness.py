@@ -12,9 +12,9 @@ from pyminuteman.controller.floating.services import FloatingService, name_of, s
 from pyminuteman.ipvs import ForwardingMethod, ServiceKey
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, resolve
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 
 WEB, MAIL = frozenset({"tcp://192.0.2.10:80"}), frozenset({"tcp://192.0.2.10:25"})
 FIT = Fitness()

@@ -23,9 +23,9 @@ from pyminuteman.host.findings import StepStatus
 from pyminuteman.host.second_chance.rules import DATAGRAMS
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, BackendKey
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async

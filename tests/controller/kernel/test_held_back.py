@@ -9,9 +9,9 @@ import pytest
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS, Losses, Unsettled, known_out, with_names_of
 from pyminuteman.ipvs import Destination, Protocol, Scope, Service, ServiceKey, Snapshot
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable, NameRecord
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Adjustments, Reach
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable, NameRecord
 
 WEB, API, NEW = (Service.tcp(f"11.0.0.{number}", 80) for number in (1, 2, 3))
 

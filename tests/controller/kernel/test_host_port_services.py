@@ -18,9 +18,9 @@ from pyminuteman.server.metrics.traffic import traffic
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import observation
 
 WEB = VIPKey.parse("tcp://web@docker:80")

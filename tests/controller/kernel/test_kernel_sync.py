@@ -16,9 +16,9 @@ from pyminuteman.ipvs import Destination, IPVSTable, Protocol, Service, ServiceK
 from pyminuteman.ipvs.records import Command
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Reach
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 
 OPTIONS = ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0)
 KEYS = [VIPKey.tcp(f"11.0.0.{last}", 80) for last in range(1, 7)]

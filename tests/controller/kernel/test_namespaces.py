@@ -19,10 +19,10 @@ from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespace
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.host.findings import Severity
-from pyminuteman.host.namespace_directory import DIRECTORY, Look, check_namespaces, look
+from pyminuteman.host.netns.namespace_directory import DIRECTORY, Look, check_namespaces, look
 from pyminuteman.ipvs import DrainPolicy, IPVSTable, IPVSUnavailableError, Scope
 from pyminuteman.testing.fake_kernel import FakeKernel
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.table.desired import DesiredState
 from tests.support.controller.desired_states import MANAGED, WEB, state, vip
 from tests.support.descriptors import nothing_left_open, open_descriptors
 from tests.support.host_namespaces import Inside

@@ -22,9 +22,9 @@ from pyminuteman.ipvs import Destination, IPVSTable, Protocol, Scope, Service, S
 from pyminuteman.ipvs.plan import AddDestination, AddService, Plan
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Reach
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from tests.support.controller.desired_states import MANAGED, WEB, state, vip
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 

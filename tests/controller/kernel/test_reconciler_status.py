@@ -9,7 +9,7 @@ from pyminuteman.controller.kernel.reporter import StatusReporter
 from pyminuteman.controller.kernel.sync_steps import SyncResult
 from pyminuteman.ipvs import ApplyReport, NotConverged, NotPermitted, Service, ServiceKey
 from pyminuteman.ipvs.plan import AddService, Plan
-from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 
 WEB = ServiceKey.tcp("11.0.0.1", 80)
 

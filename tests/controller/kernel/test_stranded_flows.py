@@ -12,7 +12,7 @@ from pyminuteman.controller.kernel.flow_sweeper import FlowSweeper
 from pyminuteman.controller.kernel.stranded_flows import searches, services_to_search
 from pyminuteman.controller.kernel.sync_steps import SyncResult
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.nfnetlink import Flow
+from pyminuteman.host.kernel_calls.nfnetlink import Flow
 from pyminuteman.ipvs import ApplyReport, Destination, ForwardingMethod, Plan, Service, ServiceFlags, ServiceKey, Snapshot
 from tests.controller.kernel_rig import API, WEB, reconciling, vip
 from tests.support.virtual_time import on_virtual_clock

@@ -13,8 +13,8 @@ from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.ipvs.records import Command
+from pyminuteman.ipvs.searching.tracked import Tracked
 from pyminuteman.ipvs.statistics import Connections
-from pyminuteman.ipvs.tracked import Tracked
 from tests.controller.kernel_rig import API, WEB, Kernel, reconciling, vip
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async

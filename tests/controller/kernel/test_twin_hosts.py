@@ -9,9 +9,9 @@ from pyminuteman.controller.operators.drain_reports import has_connections
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, ServiceKey
 from pyminuteman.testing import FakeKernel
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, resolve
+from pyminuteman.vips.table.desired import DesiredState
 
 INSIDE = BackendKey("172.17.0.2", 80)
 HERE, THERE = (Backend(host, 32768, agent=host, local=INSIDE) for host in ("10.0.0.1", "10.0.0.2"))

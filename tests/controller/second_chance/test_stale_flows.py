@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyminuteman.addresses import IPV4
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.second_chance.stale_flows import FlowChanges
-from pyminuteman.host.nfnetlink import Flow
+from pyminuteman.host.kernel_calls.nfnetlink import Flow
 from pyminuteman.vips.resolution import Adjustments
 from tests.support.controller.probing_host import REFUSED, SILENT, Host, backend, key, web
 

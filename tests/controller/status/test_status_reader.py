@@ -30,8 +30,8 @@ from pyminuteman.membership import open_membership
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
 from pyminuteman.views.node import status_view
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.policy import Policy
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import ONE, OTHER, WALL, Double, observation, unix_api
 from tests.support.patience import PATIENT_CONFIG
 

@@ -8,10 +8,10 @@ import struct
 import pytest
 
 from pyminuteman.addresses import IPV4, IPV6
-from pyminuteman.host import netlink, nfnetlink
 from pyminuteman.host.filter.iptables_rules import parse_saved
-from pyminuteman.host.netlink import NESTED, attribute
-from pyminuteman.host.nfnetlink import Flow
+from pyminuteman.host.kernel_calls import netlink, nfnetlink
+from pyminuteman.host.kernel_calls.netlink import NESTED, attribute
+from pyminuteman.host.kernel_calls.nfnetlink import Flow
 from pyminuteman.host.second_chance import rules
 from pyminuteman.host.second_chance.nudge import Nudge, packet_of
 from pyminuteman.host.second_chance.packets import Attempt, Segment, SegmentKind, attempt_of, is_icmp, segment_of

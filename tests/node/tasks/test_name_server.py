@@ -18,7 +18,7 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.dns_server import server
 from pyminuteman.node.tasks.name_server import open_names
-from pyminuteman.vips.desired import DesiredState, NameRecord
+from pyminuteman.vips.table.desired import DesiredState, NameRecord
 from tests.conftest import ROOT
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS

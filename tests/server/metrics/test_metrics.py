@@ -31,7 +31,7 @@ from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status.snapshot import Faults
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.ipvs import Counters, Rates, Service, ServiceKey, ServiceStatistics
-from pyminuteman.ipvs.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.kv import open_store
 from pyminuteman.membership import open_membership
 from pyminuteman.server.metrics import table

@@ -8,8 +8,8 @@ from pyminuteman.controller.kernel.held_back import Losses, known_out
 from pyminuteman.ipvs import Scope, ServiceFlags, Snapshot
 from pyminuteman.sources.kubernetes.service_vips import ServiceVIPs
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.support.kubernetes_clusters import Json, endpoints, service
 from tests.support.sources.kubernetes_objects import as_stored, backends_by_vip, state_after, state_of
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import ME, OTHER, WEB, observation
 
 HERE, MOVED = Backend("10.0.0.7", 80, name="app.test"), Backend("10.0.0.8", 80, name="app.test")

@@ -12,10 +12,10 @@ from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.views.node import status_view
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Adjustments, BackendTarget, Reach
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from tests.api.double import CLOCK, DEAD, OTHER, WALL, observation, record
 
 WEB, API = VIPKey.tcp(VIPName("web", "marathon"), 80), VIPKey.tcp("11.0.0.2", 80)

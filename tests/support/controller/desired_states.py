@@ -6,9 +6,9 @@ from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.ipvs import Scope, ServiceKey
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from pyminuteman.vips.policy import Networks, Policy, Rule
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from tests.kv.support import node
 
 MANAGED = Scope.networks("11.0.0.0/8")

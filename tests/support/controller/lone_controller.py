@@ -21,9 +21,9 @@ from pyminuteman.kv.store import Changes, StoreLimits
 from pyminuteman.testing.simulation.balancers import ReplicaReader
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
+from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from tests.support.controller.member_states import members
 from tests.support.controller.probing_host import Network
 

@@ -27,9 +27,9 @@ from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.membership import open_membership
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.support.patience import PATIENT_CONFIG
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -15,9 +15,9 @@ from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.results import Result
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.support.forwarding import MASQUERADE, method_of
 
 HERE, DAEMON_PORT = "10.0.0.100", 61420

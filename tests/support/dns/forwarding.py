@@ -14,7 +14,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.dns_server.forwarder import Forwarder
 from pyminuteman.dns_server.responder import Responder, ZoneConfig
 from pyminuteman.dns_server.server import DNSServer
-from pyminuteman.vips.desired import NameRecord
+from pyminuteman.vips.table.desired import NameRecord
 from tests.support.dns.serving import serving
 from tests.support.waiting import PATIENCE_SECONDS
 

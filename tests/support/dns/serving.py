@@ -11,7 +11,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.dns_server.responder import DEFAULT_ZONE, Responder
 from pyminuteman.dns_server.server import DNSServer, ServerLimits
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.vips.desired import NameRecord
+from pyminuteman.vips.table.desired import NameRecord
 from tests.support.waiting import PATIENCE_SECONDS
 
 FOO = f"foo.marathon.{DEFAULT_ZONE}"

@@ -16,9 +16,9 @@ from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceProblem, SourceState, SourceStatus
 from pyminuteman.views.problems import problems
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPSettings
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import DEAD, ME, OTHER, TWO, WEB, observation, record
 from tests.support.api.answers import backends, texts
 

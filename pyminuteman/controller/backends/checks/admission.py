@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.evidence.shared_results import Pair
-from pyminuteman.vips.choice import Trouble
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.model import VIP, BackendKey, VIPKey
+from pyminuteman.vips.table.desired import DesiredTable
 
 Undecided = Callable[[VIP, Sequence[BackendKey]], Iterable[tuple[BackendKey, bool]]]
 """Gives those of a VIP's backends whose check has no verdict, each with whether it counts as a check that only connects."""

@@ -23,7 +23,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.decision import Decision
 from pyminuteman.controller.backends.evidence.shared_results import NO_VERDICT, Nodes, Pair, Said, key_of_result
 from pyminuteman.health.monitor import Health
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.table.desired import DesiredTable
 
 BOOT: Final = "boot/host"
 DAEMON_SECONDS: Final = 30.0

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.evidence.shared_results import Pair, VIPVerdict
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.table.desired import DesiredTable
 
 
 def of_other_vips(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> frozenset[Pair]:

@@ -13,8 +13,8 @@ from pyminuteman._util.differences import LastSeen
 from pyminuteman.controller.backends.evidence.shared_results import Pair, key_of_default_pass, key_of_result
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.targets import guardable, permitted
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
+from pyminuteman.vips.table.desired import DesiredTable
 
 K = TypeVar("K", bound=Hashable)
 

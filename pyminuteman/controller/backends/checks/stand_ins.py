@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from pyminuteman.controller.backends.checks.running import CheckKey, Results
 from pyminuteman.health.checks import CommandCheck
+from pyminuteman.health.kinds.wrapped import unwrapped
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.results import Result
-from pyminuteman.health.wrapped import unwrapped
 
 
 class StandIns:

@@ -21,10 +21,10 @@ from pyminuteman.health.monitor import Target
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.targets import suits, target_maker, target_of
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.backend_index import BackendIndex
-from pyminuteman.vips.former_addresses import arrivals
+from pyminuteman.vips.choosing.former_addresses import arrivals
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.table.backend_index import BackendIndex
 
 
 class ListedVIPs(NamedTuple):

@@ -58,9 +58,9 @@ from pyminuteman.controller.backends.evidence.shared_results import (
 )
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
+from pyminuteman.vips.table.desired import DesiredTable
 
 if TYPE_CHECKING:  # `vips apply --watch` has no store, and need not load one
     from pyminuteman.controller.claims.reader import StoreReader

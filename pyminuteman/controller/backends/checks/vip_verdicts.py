@@ -30,8 +30,8 @@ from pyminuteman.controller.backends.evidence.shared_results import (
     weigh,
 )
 from pyminuteman.health.monitor import Health
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.table.desired import DesiredTable
 
 
 class VIPVerdicts:

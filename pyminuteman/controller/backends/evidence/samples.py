@@ -13,7 +13,7 @@ from itertools import takewhile
 from math import inf
 from typing import Final
 
-from pyminuteman.host.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 from pyminuteman.host.second_chance.packets import Segment, SegmentKind
 
 LIMIT_SECONDS: Final = 1.0

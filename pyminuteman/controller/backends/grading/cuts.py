@@ -27,9 +27,9 @@ from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result, is_answer
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.choice import Trouble
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.table.desired import DesiredTable
 
 
 class Cuts:

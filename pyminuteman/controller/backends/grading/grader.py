@@ -31,10 +31,10 @@ from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.choice import Trouble, are_interchangeable
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.choosing.choice import Trouble, are_interchangeable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
+from pyminuteman.vips.table.desired import DesiredTable
 
 _COMPARED_MAX: Final = 8
 """So many siblings show whether a VIP is overloaded."""

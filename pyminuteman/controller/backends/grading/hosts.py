@@ -21,9 +21,9 @@ from pyminuteman.controller.backends.knowledge import HostNews, Knowledge, Local
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 from pyminuteman.vips.resolution import Reach, Reason
+from pyminuteman.vips.table.desired import DesiredTable
 
 _DEPARTURES: Final = {Gossip.LEFT: Reason.LEFT, Gossip.SHUT_DOWN: Reason.SHUT_DOWN}
 

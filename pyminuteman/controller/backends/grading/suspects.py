@@ -13,10 +13,10 @@ from pyminuteman.controller.backends.decision import HostDecision
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.rule import Grade
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.choice import Trouble, are_interchangeable
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.choosing.choice import Trouble, are_interchangeable
 from pyminuteman.vips.model import VIP, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Adjustments
+from pyminuteman.vips.table.desired import DesiredTable
 
 
 @dataclass(slots=True)

@@ -12,10 +12,10 @@ from pyminuteman.controller.backends.probes import siblings
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.probes.witnesses import Routes
 from pyminuteman.ipvs import ForwardingMethod, Protocol
-from pyminuteman.vips.choice import Trouble
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.places import place_of_backend
 from pyminuteman.vips.model import VIP, Backend
-from pyminuteman.vips.places import place_of_backend
+from pyminuteman.vips.table.desired import DesiredTable
 
 
 class DecisionView:

@@ -13,8 +13,8 @@ from pyminuteman.controller.backends.evidence.probe_records import Gateway, Host
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
+from pyminuteman.vips.table.desired import DesiredTable
 
 _HOSTS_MAX: Final = 8
 

@@ -28,12 +28,12 @@ from pyminuteman.controller.backends.evidence.comparison import (
 from pyminuteman.controller.backends.evidence.samples import LIMIT_SECONDS, Outcome, Sample, Samples
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.states import BackendStates, is_watched
-from pyminuteman.host.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 from pyminuteman.host.second_chance.packets import Segment, SegmentKind
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.choice import are_interchangeable
+from pyminuteman.vips.choosing.choice import are_interchangeable
+from pyminuteman.vips.choosing.places import place_of_backend
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
-from pyminuteman.vips.places import place_of_backend
 
 _PANEL_MAX: Final = 8
 """More siblings would cost more, and show no more."""

@@ -18,12 +18,12 @@ from pyminuteman.controller.backends.probes.witnesses import Routes
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.watchers.laggards import Laggards
 from pyminuteman.controller.backends.watchers.signs_of_life import SignOfLife
-from pyminuteman.health.attempts import Attempt, timed_out
 from pyminuteman.health.checks import Check, HTTPCheck, TCPCheck
 from pyminuteman.health.results import Result
-from pyminuteman.health.runner import BATCH, Runner
-from pyminuteman.health.timetable import Timetable
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.health.running.attempts import Attempt, timed_out
+from pyminuteman.health.running.runner import BATCH, Runner
+from pyminuteman.health.running.timetable import Timetable
+from pyminuteman.vips.table.desired import DesiredTable
 
 OWN_ROUTES: Final = Routes(address_towards, gateway_towards)
 NO_GATEWAYS: Final = Routes(address_towards)

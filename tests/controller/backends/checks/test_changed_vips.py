@@ -20,9 +20,9 @@ from pyminuteman.health.targets import Forbidden, target_of
 from pyminuteman.ipvs import Protocol
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.controller.virtual_cluster import open_cluster
 from tests.support.controller.probing_host import HERE, WEB, backend, key, web
 from tests.support.controller.removals import Registry, read

@@ -8,8 +8,8 @@ from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.checks.targets import CheckTargets
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
+from pyminuteman.health.kinds.wrapped import unwrapped
 from pyminuteman.health.options import SourceHealthConfig
-from pyminuteman.health.wrapped import unwrapped
 from pyminuteman.ipvs import Protocol
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource

@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from pyminuteman.controller.backends.checks.stand_ins import StandIns
-from pyminuteman.health.attempts import attempt
 from pyminuteman.health.checks import CommandCheck, HTTPCheck
-from pyminuteman.health.exchanges import DNSCheck, StreamCheck
+from pyminuteman.health.kinds.exchanges import DNSCheck, StreamCheck
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.results import Result, is_answer
+from pyminuteman.health.running.attempts import attempt
 from pyminuteman.vips.model import BackendKey
 from tests.support.virtual_time import running
 

@@ -27,9 +27,9 @@ from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.kv.store import Changes, Entry
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
+from pyminuteman.vips.table.desired import DesiredTable
 from tests.support.controller import probing_host
 from tests.support.controller.command_checks import by_file
 from tests.support.controller.listed_sources import OWN, listed, runner, targets

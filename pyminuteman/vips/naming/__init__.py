@@ -1,0 +1,1 @@
+"""Named VIPs: ``names`` makes their DNS names and hashes, and ``allocation`` derives their addresses from those."""

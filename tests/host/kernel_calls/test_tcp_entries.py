@@ -1,0 +1,84 @@
+"""Requests for the conntrack entries of some destinations, and the entries that come back."""
+
+import sys
+
+import pytest
+
+from pyminuteman.addresses import IPV4, IPV6
+from pyminuteman.host.kernel_calls import nfnetlink
+from pyminuteman.host.kernel_calls.netlink import NESTED, attribute, attributes, messages
+
+PLACES = {
+    IPV4: (("10.0.0.9", 4711), ("11.0.0.1", 80), ("10.0.0.5", 8080)),
+    IPV6: (("fd00::9", 4711), ("fd01::1", 80), ("fd00::5", 8080)),
+}
+
+
+def a_tuple(direction, source, destination):
+    from_address, from_port, to_address, to_port = nfnetlink.pack_ends(source, destination)
+    first = 1 if len(from_address) == 4 else 3
+    addresses = attribute(1 | NESTED, attribute(first, from_address) + attribute(first + 1, to_address))
+    ports = attribute(2 | NESTED, attribute(1, b"\6") + attribute(2, from_port) + attribute(3, to_port))
+    return attribute(direction | NESTED, addresses + ports)
+
+
+def tcp_details(state, client_flags=0):
+    """As ``tcp_to_nlattr`` writes them. The flags are followed by a mask."""
+    return attribute(4 | NESTED, attribute(1 | NESTED, attribute(1, bytes((state,))) + attribute(4, bytes((client_flags, 0)))))
+
+
+def an_entry(family, state, status, client_flags):
+    client, target, server = PLACES[family]
+    payload = bytes(4) + a_tuple(1, client, target) + a_tuple(2, server, client) + attribute(3, status.to_bytes(4))
+    return nfnetlink.tcp_entry_of(payload + tcp_details(nfnetlink.TCPState[state], client_flags))
+
+
+@pytest.mark.parametrize("family", PLACES)
+def test_an_entry_is_recognised_and_decoded(family):
+    client, target, server = PLACES[family]
+    payload = bytes(4) + a_tuple(1, client, target) + a_tuple(2, server, client) + attribute(3, (6).to_bytes(4))
+    assert nfnetlink.ENDS[family].unpack_from(payload) == nfnetlink.pack_ends(target, server)
+    assert nfnetlink.tcp_entry_of(payload) is None
+    payload += attribute(7, (99).to_bytes(4)) + tcp_details(nfnetlink.TCPState.ESTABLISHED)
+    flow, *rest = nfnetlink.tcp_entry_of(payload)
+    assert (flow[1:4], rest) == (PLACES[family], [nfnetlink.TCPState.ESTABLISHED, 99, True])
+
+
+@pytest.mark.parametrize(
+    ("family", "others", "by_server", "flags"),
+    [
+        pytest.param(IPV4, [], True, [0b101010, 0b011001], id="all"),
+        pytest.param(IPV4, [("10.0.0.5", 9090)], True, [0b101010, 0b001001], id="only what they share"),
+        pytest.param(IPV4, [], False, [0b101010], id="an old kernel"),
+        pytest.param(IPV6, [], True, [0b101000, 0b011000], id="never an IPv6 address"),
+    ],
+)
+def test_what_the_kernel_filters_by(family, others, by_server, flags):
+    _, target, server = PLACES[family]
+    wanted = [nfnetlink.pack_ends(target, endpoint) for endpoint in (server, *others)]
+    ((_, payload),) = messages(nfnetlink.list_connections(family, wanted, by_server=by_server))
+    found = attributes(nfnetlink.attributes_of_message(payload)[25]).values()
+    assert [int.from_bytes(value, sys.byteorder) for value in found] == flags
+
+
+@pytest.mark.parametrize(
+    ("state", "status", "client_flags", "is_check"),
+    [
+        pytest.param("CLOSE", 2, 0b0011, True, id="a check"),
+        pytest.param("SYN_RECV", 2, 0b0011, False, id="still opening"),
+        pytest.param("CLOSE", 6, 0b0011, False, id="assured"),
+        pytest.param("CLOSE", 2, 0b0111, False, id="after a FIN"),
+        pytest.param("CLOSE", 2, 0b1010, False, id="picked up after a flush"),
+    ],
+)
+def test_only_a_reset_handshake_is_a_check(state, status, client_flags, is_check):
+    assert an_entry(IPV4, state, status, client_flags).is_reset_handshake == is_check
+
+
+@pytest.mark.parametrize("family", PLACES)
+def test_a_check_is_looked_up_and_extended_by_its_original_tuple(family):
+    client, target, _ = PLACES[family]
+    named = bytes((family, 0, 0, 0)) + a_tuple(1, client, target)
+    assert list(messages(nfnetlink.get_connection(client, target))) == [(0x101, named)]
+    extension = nfnetlink.set_timeout(an_entry(family, "CLOSE", 2, 0).flow, 70)
+    assert list(messages(extension)) == [(0x100, named + attribute(7, (70).to_bytes(4)))]
