@@ -89,7 +89,7 @@ async def more(monitor, name: str, count: int) -> None:
 
 async def test_results_that_repeat_are_counted_and_shown_without_reaching_python(monkeypatch) -> None:
     heard, record = [], Monitor._record
-    monkeypatch.setattr(Monitor, "_record", lambda *given: (heard.append(given), record(*given)))
+    monkeypatch.setattr(Monitor, "_record", lambda *given, **more: (heard.append(given), record(*given, **more)))
     with socket.create_server(("127.0.0.1", 0)) as server, closed_port() as closed:
         async with open_monitor() as monitor:
             monitor.watch({"up": syn(server.getsockname()), "down": syn(closed)})
@@ -109,7 +109,7 @@ async def test_results_that_repeat_are_counted_and_shown_without_reaching_python
 @pytest.mark.parametrize("rise", [1, 2, 4])
 async def test_the_first_passes_of_a_check_are_one_piece_of_news(monkeypatch, rise) -> None:
     heard, record = [], Monitor._record
-    monkeypatch.setattr(Monitor, "_record", lambda *given: (heard.append(given), record(*given)))
+    monkeypatch.setattr(Monitor, "_record", lambda *given, **more: (heard.append(given), record(*given, **more)))
     with socket.create_server(("127.0.0.1", 0)) as server:
         async with open_monitor() as monitor:
             with monitor.changes() as changes:
