@@ -1,1 +1,4 @@
-"""A node's control plane: from sources of VIPs to claims in the store, and from all claims to the IPVS table."""
+"""A node's control plane: from sources of VIPs to claims in the store, and from all claims to the IPVS table.
+
+Begin with ``controller``, which makes the decisions, and then read ``loop``, which carries them out.
+"""

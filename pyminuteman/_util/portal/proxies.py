@@ -12,9 +12,10 @@ import queue
 import time
 import weakref
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, ValuesView
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator, ValuesView
 from contextlib import contextmanager
 from functools import partial, wraps
+from types import coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
 
 import trio
@@ -199,39 +200,49 @@ class Stream(Proxy, Generic[T]):
         (item,) = map(deque.popleft, [self._unread])
         return item
 
-    def _block(self, end: type[Exception], deadline: float = math.inf) -> T:
-        while True:
+    @coroutine
+    def _next(self, fetch: Callable[[], Coroutine[Any, Any, None] | None]) -> Generator[Any, Any, T]:
+        """The next item, for all kinds of caller. It suspends only if ``fetch`` returns something to await."""
+        while True:  # another reader may take what was fetched
             try:
                 return self._take()
             except IndexError:
                 pass
             try:
-                self._caller.block(partial(self._fetch, deadline))
+                if (waiting := fetch()) is not None:
+                    yield from waiting
+            except trio.WouldBlock:
+                raise NothingToRead from None
             except _ENDS:
-                raise end from None
+                raise SubscriptionEnded from None
 
-    async def _wait(self, end: type[Exception], deadline: float = math.inf) -> T:
-        while True:
-            try:
-                return self._take()
-            except IndexError:
-                pass
-            try:
-                await self._caller.wait(partial(self._fetch, deadline))
-            except _ENDS:
-                raise end from None
+    def _block(self, fetch: Callable[[], None]) -> T:
+        try:
+            next(self._next(fetch))
+        except StopIteration as done:  # no signal handler runs after a call that raises, so the item is not lost
+            return done.value  # type: ignore[no-any-return]
+        raise AssertionError("a blocking read has nothing to await")
+
+    async def _wait(self, deadline: float) -> T:
+        return await self._next(partial(self._caller.wait, partial(self._fetch, deadline)))
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> T:
-        return self._block(StopIteration)
+        try:
+            return self._block(partial(self._caller.block, partial(self._fetch, math.inf)))
+        except SubscriptionEnded:
+            raise StopIteration from None
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> T:
-        return await self._wait(StopAsyncIteration)
+        try:
+            return await self._wait(math.inf)
+        except SubscriptionEnded:
+            raise StopAsyncIteration from None
 
     def receive(self, *, timeout_seconds: float | None = None) -> T:
         """Wait for the next item. Under asyncio, await the result.
@@ -242,22 +253,12 @@ class Stream(Proxy, Generic[T]):
         """
         deadline = _deadline(timeout_seconds)
         if self._caller.blocks:
-            return self._block(SubscriptionEnded, deadline)
-        return self._wait(SubscriptionEnded, deadline)  # type: ignore[return-value]
+            return self._block(partial(self._caller.block, partial(self._fetch, deadline)))
+        return self._wait(deadline)  # type: ignore[return-value]
 
     def receive_nowait(self) -> T:
         """Return the next item, or raise ``queue.Empty`` if there is none yet, and ``EOFError`` at the end."""
-        while True:
-            try:
-                return self._take()
-            except IndexError:
-                pass
-            try:
-                self._caller.call(self._fetch_nowait)
-            except trio.WouldBlock:
-                raise NothingToRead from None
-            except _ENDS:
-                raise SubscriptionEnded from None
+        return self._block(partial(self._caller.call, self._fetch_nowait))
 
     def __len__(self) -> int:
         return self._caller.call(lambda: len(self._unread) + len(self._target))

@@ -160,8 +160,7 @@ class VIPAddresses:
         self._change(gone, add=False)
 
     def route_clients(self, needs: Needs) -> None:
-        """Give announced addresses their routes for this host's own clients
-        (:mod:`~pyminuteman.host.announcing.client_routes`).
+        """Give announced addresses their routes for this host's own clients (:mod:`.client_routes`).
 
         Raises:
             HostSetupError: The kernel refused some. Those VIPs work all the same, as by the kernel's own route.

@@ -22,7 +22,9 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.docker import listening
+from pyminuteman.sources.docker import engine as engine_module
+from pyminuteman.sources.docker import hosts as hosts_module
+from pyminuteman.sources.docker import listening, session
 from pyminuteman.sources.docker import source as module
 from pyminuteman.sources.docker.source import DockerOptions, DockerSource
 from pyminuteman.sources.options import parse_source
@@ -65,7 +67,7 @@ async def double(tmp_path: Path) -> AsyncIterator[EngineDouble]:
 
 @pytest.fixture(autouse=True)
 def _soon_gone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_LEAVING_SECONDS", 0.2)
+    monkeypatch.setattr(session, "_LEAVING_SECONDS", 0.2)
 
 
 @pytest.fixture(params=["double", "dockerd"])
@@ -327,7 +329,7 @@ async def test_a_signal_other_than_stop_changes_nothing(double: EngineDouble) ->
 @pytest.mark.trio
 async def test_a_container_that_outlives_its_signal_returns(double: EngineDouble, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyminuteman.sources.docker.containers._STOP_SECONDS", 0)
-    monkeypatch.setattr(module, "_KILL_SECONDS", 0)
+    monkeypatch.setattr(session, "_KILL_SECONDS", 0)
     await double.run("web1", VIP, port=8081)
     source = source_of(double)
     async with reading(source) as states:
@@ -349,8 +351,8 @@ async def test_a_rootless_container_is_reached_at_its_published_port(double: Eng
 
 @pytest.mark.trio
 async def test_containers_follow_the_address_of_the_member(double: EngineDouble, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "outward_addresses", lambda: ("203.0.113.5", "2001:db8::5"))
-    monkeypatch.setattr(module, "_HOSTS_SECONDS", 0.1)
+    monkeypatch.setattr(hosts_module, "outward_addresses", lambda: ("203.0.113.5", "2001:db8::5"))
+    monkeypatch.setattr(session, "_HOSTS_SECONDS", 0.1)
     await double.run("web1", {"minuteman.name": "web", "minuteman.port": "80"}, network="host")
     source, member = source_of(double, hosts=()), ["10.0.0.5"]
     source.member_addresses = lambda: member
@@ -381,8 +383,8 @@ async def test_the_address_of_the_host_may_come_later(double: EngineDouble, monk
     async def hosts_of(_options: DockerOptions) -> tuple[str, ...]:
         return found
 
-    monkeypatch.setattr(module, "_hosts_of", hosts_of)
-    monkeypatch.setattr(module, "_HOSTS_SECONDS", 0.1)
+    monkeypatch.setattr(session, "hosts_of", hosts_of)
+    monkeypatch.setattr(session, "_HOSTS_SECONDS", 0.1)
     await double.run("web1", VIP, port=8081)
     async with reading(source_of(double, hosts=())) as states:
         assert "agent=ADDRESS" in str((await anext(states)).problems[0])
@@ -498,8 +500,8 @@ async def test_answers_and_events_have_limits(double: EngineDouble, monkeypatch:
     async with reading(source) as states:
         await comes(states, {KEY: ["10.0.0.5:8081*1"]})
         with monkeypatch.context() as small:
-            small.setattr(module, "ANSWER_MAX_BYTES", 10)
-            double.tell_bytes(b"x" * (module.EVENT_MAX_BYTES + 1))
+            small.setattr(engine_module, "ANSWER_MAX_BYTES", 10)
+            double.tell_bytes(b"x" * (session.EVENT_MAX_BYTES + 1))
             await until_async(lambda: "more than 10 bytes" in source.status.reason)
             assert source.status.counters["too_large"] >= 2
         await until_async(lambda: source.status.failures == 0)
@@ -548,5 +550,5 @@ def test_invalid_docker_specs_are_rejected(text: str, said: str) -> None:
 @pytest.mark.trio
 async def test_where_the_engines_host_is() -> None:
     remote = DockerOptions(url="https://127.0.0.1:2376", http=HttpOptions())
-    assert await module._hosts_of(remote) == ("127.0.0.1",)
-    assert all(not host.startswith("127.") for host in await module._hosts_of(DockerOptions()))
+    assert await hosts_module.hosts_of(remote) == ("127.0.0.1",)
+    assert all(not host.startswith("127.") for host in await hosts_module.hosts_of(DockerOptions()))
