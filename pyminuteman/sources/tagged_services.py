@@ -6,7 +6,7 @@ A service becomes a VIP in one of two ways, and the first wins:
 - **tagged**: instances carry ``minuteman.vip=tcp://198.18.0.1:80`` (or ``tcp://web:80``), and more tags for settings. Only
   instances with a VIP's tag are its backends, so a new version can move to a new VIP. The service is the VIP's principal.
 
-A VIP takes its settings from its own instances, and keeps them while those are not listed.
+A VIP takes its settings from its own instances, including those that fail.
 Tags and not meta, because the catalog lists only tags: a VIP must not vanish when none of its instances passes its checks.
 
 An invalid tag changes nothing: known VIPs keep their settings, even if no tag names them any more, and new ones are
@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from types import MappingProxyType
 from typing import Final
 
 from pyminuteman._util.verdict import Verdict
@@ -73,6 +74,7 @@ def assemble(
     with_agents: bool,
     last: SourceState | None = None,
     hidden: Collection[str] = (),
+    failing: Mapping[str, Sequence[frozenset[str]]] = MappingProxyType({}),
     framework_of: Callable[[str], str] = lambda _service: FRAMEWORK,
 ) -> SourceState:
     """Build the complete state.
@@ -84,6 +86,7 @@ def assemble(
         with_agents: Whether a backend is reachable only while its node is.
         last: The previous state.
         hidden: Services with instances that are hidden by ACLs or unresolved.
+        failing: The tags of each instance that fails, as far as they are known. They still count for its VIP's settings.
         framework_of: Gives the framework of a service's named VIPs.
     """
     claims = _Claims(with_agents=with_agents, hidden=hidden)
@@ -96,7 +99,12 @@ def assemble(
     for service in sorted(catalog.keys() - mapped.keys()):
         with claims.alone(service):
             tagged[service] = _ServiceTags(
-                service, own_tags(catalog[service]), instances.get(service, ()), before.get(service, ()), framework_of(service)
+                service,
+                own_tags(catalog[service]),
+                instances.get(service, ()),
+                failing=failing.get(service, ()),
+                before=before.get(service, ()),
+                framework=framework_of(service),
             )
             tagged[service].reserve(claims)
     for service, tags in tagged.items():
@@ -175,14 +183,22 @@ class _Claims:
 
 class _ServiceTags:
     def __init__(
-        self, service: str, tags: Iterable[str], instances: Sequence[Instance], before: Iterable[VIP], framework: str
+        self,
+        service: str,
+        tags: Iterable[str],
+        instances: Sequence[Instance],
+        *,
+        failing: Sequence[frozenset[str]],
+        before: Iterable[VIP],
+        framework: str,
     ) -> None:
         self._service = service
         self._framework = framework
         self._tags = sorted(tags)
         self._instances = instances
-        self._unlisted = sorted(set(self._tags).difference(*(instance.tags for instance in instances)))
-        """The tags of instances that are not listed, because they fail or have just gone."""
+        self._failing = failing
+        self._unlisted = sorted(set(self._tags).difference(*failing, *(instance.tags for instance in instances)))
+        """The tags of instances of which nothing is known, because a query leaves them out or they have just gone."""
         self._before = {vip.key: vip for vip in before}
         self._named: dict[VIPKey, set[str]] = {}
         self._unreadable: dict[str, str] = {}
@@ -261,7 +277,9 @@ class _ServiceTags:
     def _settings(self, key: VIPKey, claims: _Claims) -> dict[str, str]:
         """Read a VIP's settings from the tags of its instances. If they disagree, the first wins."""
         candidates: dict[str, dict[str, None]] = {}
-        for tags in dict.fromkeys(instance.tags for instance in self._backends(key)):
+        own = [instance.tags for instance in self._backends(key)]
+        own += [tags for tags in self._failing if not tags.isdisjoint(self._named[key])]
+        for tags in dict.fromkeys(own):
             for name, value in _settings_in(sorted(tags)):
                 candidates.setdefault(name, {})[value] = None
         settings: dict[str, str] = {}
@@ -272,16 +290,17 @@ class _ServiceTags:
                 claims.problem(
                     self._service, f"its instances disagree on {name}: using {shown_value(name, chosen)}, not {shown}"
                 )
+        # Nothing says which VIP an unlisted tag is for. If there is only one, it still must not get a canary's.
+        takes_all = len(self._named) == 1 and (not own or key not in self._before)
         for name, value in _settings_in(self._unlisted):
-            if name not in settings and self._is_own(key, name, value):
+            if name not in settings and (takes_all or self._has_already(key, name, value)):
                 settings[name] = value
         return settings
 
-    def _is_own(self, key: VIPKey, name: str, value: str) -> bool:
-        """Whether the tag of an instance that is not listed belongs to a VIP. Nothing says which VIP that instance names."""
+    def _has_already(self, key: VIPKey, name: str, value: str) -> bool:
         before = self._before.get(key)
         if before is None:
-            return len(self._named) == 1
+            return False
         try:
             return parse_vip(plain_without_backends(before) | {name: setting(name, value)}, "").settings == before.settings
         except SourceError:

@@ -222,6 +222,7 @@ class _Run:
                 return True
             was_partial = what in self._partial
             failing = read_failing(answer, worst)
+            failing_tags = [instance.tags for instance in instances if instance.where in failing]
             halted = read_halted(answer) if self._lists_halted else frozenset()
             instances = [replace(instance, is_halted=True) if instance.where in halted else instance for instance in instances]
             instances = [instance for instance in instances if instance.is_halted or instance.where not in failing]
@@ -234,7 +235,7 @@ class _Run:
                 return False
             seen = before.followed_by(instances, problems, failing, is_whole=is_whole is not False)
             self._set_partial(what, "" if seen.is_whole else _SEES_SOME, is_lost=seen.has_lost)
-            self._memory.seen[name] = seen
+            self._memory.seen[name] = replace(seen, failing_tags=tuple(failing_tags))
             self._read.add(name)
             self._is_changed = True
             if seen.is_whole and not instances and name in self._hidden:
@@ -322,6 +323,7 @@ class _Run:
             {name: service.instances for name, service in seen.items()},
             with_agents=self._options.with_agents,
             last=self._memory.last,
+            failing={name: service.failing_tags for name, service in seen.items()},
             hidden={name for name, service in seen.items() if not service.is_whole},
         )
         problems = [*state.problems, *(problem for service in seen.values() for problem in service.problems)]

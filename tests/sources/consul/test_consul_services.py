@@ -519,16 +519,28 @@ def test_a_vip_takes_its_settings_only_from_its_own_instances(canary_vip):
 
 @pytest.mark.parametrize("canary_vip", [(CANARY,), ()], ids=["with a VIP", "without"])
 @pytest.mark.parametrize("passing", [(), (0,), (1,), (2,), (0, 1), (1, 2)])
-def test_instances_that_fail_change_the_settings_of_no_vip(canary_vip, passing):
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_instances_that_fail_change_the_settings_of_no_vip(canary_vip, passing, has_restarted):
     instances = [instance(1, PRODUCTION, "check=http:/old"), instance(2), instance(3, *canary_vip, *OF_CANARY)]
     catalog = {"web": {f"minuteman.{tag}" for listed in instances for tag in listed.tags}}
-    first = state = tagged(*instances)
-    for _ in range(2):
-        state = assemble({}, catalog, {"web": [instances[at] for at in passing]}, with_agents=False, last=state)
-        assert (checks_in(state), state.problems) == (checks_in(first), ())
+    first, listed = tagged(*instances), {"web": [instances[at] for at in passing]}
+    failing = {"web": [failed.tags for failed in instances if failed not in listed["web"]]}
+    state = assemble({}, catalog, listed, with_agents=False, last=None if has_restarted else first, failing=failing)
+    assert (checks_in(state), state.problems) == (checks_in(first), ())
+    if canary_vip or {0, 1} & set(passing):  # a query for the passing instances says nothing of the others
+        assert checks_in(assemble({}, catalog, listed, with_agents=False, last=state)) == checks_in(first)
 
 
-def test_a_setting_goes_with_its_last_tag_and_an_invalid_tag_of_a_failing_instance_changes_nothing():
+@pytest.mark.parametrize("is_known", [False, True])
+@pytest.mark.parametrize(("tag", "check"), [("check=http:/new", "http:/new"), ("check=htp:/new", "http:/old")])
+def test_a_tag_that_changes_while_all_instances_fail_is_taken_or_reported(tag, check, is_known):
+    before, tags = tagged(instance(1, PRODUCTION, "check=http:/old")), frozenset({PRODUCTION, tag})
+    catalog = {"web": {f"minuteman.{own}" for own in tags}}
+    state = assemble({}, catalog, {}, with_agents=False, last=before, failing={"web": [tags] * is_known})
+    assert (checks_in(state), bool(state.problems)) == ([(check, "keep")], check == "http:/old")
+
+
+def test_a_setting_goes_with_its_last_tag_and_an_invalid_tag_of_an_unknown_instance_changes_nothing():
     before = tagged(instance(1, PRODUCTION, *OF_CANARY))
     catalog = {"web": {f"minuteman.{PRODUCTION}", "minuteman.when_all_fail=never"}}
     assert checks_in(assemble({}, catalog, {"web": [instance(1)]}, with_agents=False, last=before)) == [("None", "keep")]
