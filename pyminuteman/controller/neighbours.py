@@ -22,8 +22,19 @@ async def ask_neighbour(address: str, device: int) -> None:
 async def answers_on_link(address: str, seconds: float) -> bool:
     """Whether no router lies before a host, and it answers in time."""
     with suppress(OSError), trio.move_on_after(seconds):
-        device, router = gateways.next_hop(address)
-        if device is not None and router is None:
+        if (device := _link_of(address)) is not None:
             await ask_neighbour(address, device)
             return True
     return False
+
+
+def doubt_neighbour(address: str) -> None:
+    """Ask without waiting. If no answer comes, the kernel soon reports the host as unreachable to those who send to it."""
+    with suppress(OSError):
+        if (device := _link_of(address)) is not None:
+            gateways.ask(address, device)
+
+
+def _link_of(address: str) -> int | None:
+    device, router = gateways.next_hop(address)
+    return device if router is None else None

@@ -182,9 +182,9 @@ class DesiredTable:
         for key, stated in by_key.items():
             self.put(key, stated)
 
-    def is_stopped(self, backend: BackendKey) -> bool:
-        """Internal. Whether an operator or a source gives a backend weight 0 in all its VIPs."""
-        return not any(self._adjustments.weigh(key, self.backend(key, backend))[0] for key in self.vips_with(backend))
+    def is_stopped(self, key: VIPKey, backend: BackendKey) -> bool:
+        """Internal. Whether an operator or a source gives a backend of this VIP weight 0."""
+        return not self._adjustments.weigh(key, self.backend(key, backend))[0]
 
     def adjust(self, adjustments: Adjustments) -> None:
         before, self._adjustments = self._adjustments, adjustments

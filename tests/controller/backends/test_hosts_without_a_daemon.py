@@ -134,3 +134,15 @@ def test_a_dead_host_whose_backend_has_gone_is_forgotten() -> None:
     assert host.seconds_until_cut()
     host.claim(VIP(WEB, (Backend("10.0.0.2", 80),)))
     assert (host.states.out_without_daemon(), host.states.probes.hosts, host.states.decision.cuts.dead) == (set(), {}, set())
+
+
+def test_a_stopped_backend_goes_only_when_the_network_reports_its_host_and_silence_is_enough_in_another_vip() -> None:
+    beside = VIP(VIPKey(WEB.protocol, WEB.host, 81), (FIRST, Backend("10.0.0.2", 80)))
+    host = Watched(replace(FIRST, weight=0), beside)
+    assert host.seconds_until_cut()
+    host.run(30)
+    assert (host.weights(), host.out(beside.key)) == ({1: 0, 2: 1}, {1: "down"})
+    assert host.states.probes.hosts[FIRST.address].has_drained_backend
+    host.is_unreachable = True
+    host.run(3)
+    assert host.weights() == {2: 1}

@@ -140,8 +140,9 @@ class HostProbes(Scheduled):
         seen: All backends that it has had since the probing began.
         has_lasted: Whether it has been silent for ``DEAD_SECONDS``, or has answered for ``UNATTENDED_SECONDS``.
         has_daemon: Whether it is a member. Any other host is probed only to find out whether it shows any sign of life.
-        is_drained: Whether it has no daemon, and an operator or a source has stopped all of ``backends``.
+        has_drained_backend: Whether it has no daemon, and one of ``backends`` is drained or has weight 0 in some VIP.
         unreachable_at: When the network has last reported that it cannot be reached.
+        is_unreachable: Whether that was within ``DEAD_SECONDS`` of the last result.
         gateway: Set if it is asked for its hardware address, and not at a port.
     """
 
@@ -153,7 +154,8 @@ class HostProbes(Scheduled):
     silent_rounds: int = 0
     turn: int = 0
     has_daemon: bool = True
-    is_drained: bool = False
+    has_drained_backend: bool = False
+    is_unreachable: bool = False
     unreachable_at: float = -inf
     gateway: Gateway | None = None
 

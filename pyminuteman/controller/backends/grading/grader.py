@@ -335,12 +335,19 @@ class Grader:
             lag=self._known.local.lagging.get(pair),
             is_host_silent=host in self._hosts.silent,
             is_host_away=host in self._hosts.away,
-            is_host_dead=key in self._hosts.dead_without_daemon,
+            is_host_dead=self._is_host_dead(vip.key, key),
             admission=known.unadmitted.get(pair, Trouble.NONE),
             is_in_use=self._table.takes_connections(vip.key, key),
             before=previous.trouble(pair),
             was_unhealthy=pair in previous.adjustments.unhealthy,
         )
+
+    def _is_host_dead(self, vip: VIPKey, key: BackendKey) -> bool:
+        if key not in self._hosts.dead_without_daemon:
+            return False
+        if self._table.is_stopped(vip, key):  # silence may only mean that it has closed its port behind a firewall
+            return self._hosts.probed[key.address].is_unreachable
+        return True
 
     def _default_failure(self, key: BackendKey) -> Result | None:
         if key not in self._failing:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, starmap
 from math import inf
 from typing import Final
 
@@ -111,7 +111,8 @@ class HostStates:
         probed = dict(hosts.probed)
         for address, keys in by_host.items():
             probed[address] = self._probes.host(BackendKey(address, GOSSIP_PORT), keys, now, has_daemon=False)
-            probed[address].is_drained = all(map(self._table.is_stopped, keys))
+            pairs = ((vip, key) for key in keys for vip in self._table.vips_with(key))
+            probed[address].has_drained_backend = any(starmap(self._table.is_stopped, pairs))
         dead = {address: keys for address, keys in by_host.items() if probed[address].is_dead}
         return replace(hosts, probed=probed, dead={**hosts.dead, **dead}, dead_without_daemon=frozenset(chain(*dead.values())))
 

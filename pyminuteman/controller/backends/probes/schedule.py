@@ -14,7 +14,7 @@ A probe is the beginning of one TCP connection. Times are seconds of a monotonic
 6. A host is probed at its daemon's port and, if that is silent, at one backend. A refusal is an answer.
 7. On a host without a daemon, a full queue must not pass for death. So every other probe of its backend is a bare ACK, which a
    kernel refuses however full its queues are. A packet on an open connection is an answer too. A drained server may have closed
-   its port behind a firewall, so its answer to ARP counts as well. Others' does not, since a cloud may answer for a dead host.
+   its port behind a firewall, so it is dead only if the network also reports its host as unreachable.
 8. Probes of a failing backend become rarer, unless clients wait for its return because their service has no other.
 """
 
@@ -78,7 +78,7 @@ class Probe(NamedTuple):
 
     @property
     def asks_link(self) -> bool:
-        return isinstance(self.of, HostProbes) and self.of.is_drained
+        return isinstance(self.of, HostProbes) and self.of.has_drained_backend
 
     @property
     def refusal_passes(self) -> bool:
@@ -299,7 +299,9 @@ class Probes:
         if isinstance(probes, HostProbes):
             if result is Result.REFUSED:  # its own refusals pass, so this one is the network's
                 probes.unreachable_at = now
+            was_unreachable, probes.is_unreachable = probes.is_unreachable, now - probes.unreachable_at < DEAD_SECONDS
             is_news = _record_host(probes, now, answered=result is Result.PASSED)
+            is_news |= probes.has_drained_backend and probes.is_unreachable != was_unreachable
             self.host_changes += is_news
             pause = _host_pause_seconds(probes)
         else:

@@ -16,7 +16,7 @@ from pyminuteman._system.forks import close_on_fork
 from pyminuteman._util.ticks import wait_for_tick
 from pyminuteman.addresses import address_family, parse_address
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.controller.neighbours import answers_on_link
+from pyminuteman.controller.neighbours import doubt_neighbour
 from pyminuteman.health.checks import failure_of
 from pyminuteman.ipvs import Protocol, ServiceKey, ServiceStatistics
 from pyminuteman.vips.model import BackendKey
@@ -24,7 +24,6 @@ from pyminuteman.vips.model import BackendKey
 Statistics = Mapping[ServiceKey, ServiceStatistics]
 
 _LOOK_SECONDS: Final = 1.0
-_LINK_SECONDS: Final = 0.12
 _TCP_REPAIR: Final = 19
 _RECEIVE_ERRORS: Final = {socket.AF_INET: (socket.IPPROTO_IP, 11), socket.AF_INET6: (socket.IPPROTO_IPV6, 25)}
 """IP_RECVERR and IPV6_RECVERR."""
@@ -44,11 +43,11 @@ class SignOfLife:
     port: int
     is_ack: bool
     asks_link: bool = False
-    """Whether an answer to ARP or neighbour discovery passes too."""
+    """Whether to have the kernel check its neighbour entry now. It would take up to a minute to report a dead host."""
 
     async def run(self) -> None:
-        if self.asks_link and await answers_on_link(self.address, _LINK_SECONDS):
-            return
+        if self.asks_link:
+            doubt_neighbour(self.address)
         family = socket.AddressFamily(address_family(self.address))
         with close_on_fork(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
