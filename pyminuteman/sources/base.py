@@ -74,6 +74,7 @@ class SourceState:
         host_names: Internal. The host names that a file gives to backends.
         warnings: Internal. What is valid in a file and takes effect, but is hardly ever meant.
         known_hosts: Internal. If it is not None, the source cannot tell what runs on other hosts, whose backends then stay.
+        holder_wins: Internal. Whether a rival that already has its VIP keeps it. A source forgets that at a restart.
     """
 
     vips: tuple[VIP, ...] = ()
@@ -84,6 +85,7 @@ class SourceState:
     host_names: tuple[BackendName, ...] = field(default=(), repr=False)
     warnings: tuple[SourceProblem, ...] = field(default=(), repr=False)
     known_hosts: frozenset[str] | None = field(default=None, repr=False)
+    holder_wins: bool = field(default=False, repr=False, compare=False, kw_only=True)
 
     @classmethod
     def of(cls, vips: Iterable[VIP], problems: Iterable[SourceProblem] = (), unknown: Iterable[VIPKey | None] = ()) -> Self:

@@ -110,7 +110,8 @@ def assemble(
     for service, tags in tagged.items():
         with claims.alone(service):
             tags.claim(claims)
-    return replace(SourceState.of(claims.vips.values(), claims.problems, claims.unknown), rivals=tuple(claims.rivals))
+    state = SourceState.of(claims.vips.values(), claims.problems, claims.unknown)
+    return replace(state, rivals=tuple(claims.rivals), holder_wins=True)
 
 
 _BACKUP: Final = "backup"
@@ -157,7 +158,7 @@ class _Claims:
         if key in self.vips and not self.vips[key].principal:  # the operator has mapped it, so no tag may ever take it
             self.problem(service, reason)
             return
-        self.problem(service, f"{reason}, unless the policy refuses that one")
+        self.problem(service, f"{reason}, unless the policy refuses that one, or this one has had it all along")
         with suppress(SourceError, InvalidVIPError):  # reported once the service has the VIP
             self.rivals.append(
                 replace(_with_backends(document, backends, [], with_agents=self._with_agents), principal=principal)

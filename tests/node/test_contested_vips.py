@@ -37,3 +37,19 @@ async def test_the_first_consul_service_by_name_wins_only_if_accepted(rule: dict
         double.register("web", "10.0.0.5", tags=TAGS)
         settings = {"source": [{"name": "consul", "place": f"consul:{double.url}"}], "policy": {"rule": [rule]}}
         assert await trio.to_thread.run_sync(backends_at_start, settings) == {winner}
+
+
+@pytest.mark.trio
+async def test_a_service_keeps_its_vip_across_a_restart_although_another_comes_first_by_name(tmp_path) -> None:
+    def backends(problems: int) -> set[str]:
+        with open_node(kernel=FakeKernel(), settings=settings, state_directory=tmp_path) as node:
+            until(lambda: node.vips() and len(node.status().sources[0].problems) == problems)
+            node.set_vips([])  # it returns after the next round
+            return {backend.address for vip in node.vips() for backend in vip.backends}
+
+    async with ConsulDouble().serving() as double:
+        settings = {"source": [{"name": "consul", "place": f"consul:{double.url}"}], "policy": {"rule": [RULE]}}
+        double.register("web", "10.0.0.5", tags=TAGS)
+        assert await trio.to_thread.run_sync(backends, 0) == {"10.0.0.5"}
+        double.register("aaa", "10.0.0.9", tags=TAGS)
+        assert await trio.to_thread.run_sync(backends, 1) == {"10.0.0.5"}

@@ -331,4 +331,4 @@ class _Run:
         problems += [SourceProblem(f"service {name}", reason) for name in self._left_out]
         problems += [SourceProblem(what, reason) for what, reason in self._partial.items()]
         unknown = state.unknown | ({None} if _CATALOG in self._lost else set())
-        return replace(SourceState.of(state.vips, problems, unknown), rivals=state.rivals)
+        return replace(SourceState.of(state.vips, problems, unknown), rivals=state.rivals, holder_wins=state.holder_wins)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextlib import suppress
+from math import inf
 from random import Random
 from typing import Final, NoReturn
 
@@ -28,13 +29,13 @@ class Events:
     """The events of one run of a source.
 
     Attributes:
-        is_refused: Whether the last stream ended before its first line, as it does if the token lacks one namespace.
+        is_refused: Whether the last stream has had no line. If the token lacks one namespace, it ends or hangs before that.
         has_missed: Whether a stream has ended. The source resets it when it reads all services.
         has_begun: Set once the first stream has a line, or has ended.
     """
 
     def __init__(self, client: HttpClient, query: Mapping[str, str]) -> None:
-        self.is_refused = False
+        self.is_refused = True
         self.has_missed = False
         self.has_begun = trio.Event()
         self._client = client
@@ -47,8 +48,9 @@ class Events:
     async def follow(self, random: Random) -> NoReturn:
         failures = 0
         while True:
-            with trio.CancelScope() as self._stream, suppress(HttpError, *MALFORMED):
-                await self._read()
+            with trio.CancelScope() as self._stream, suppress(HttpError, trio.TooSlowError, *MALFORMED):
+                with trio.fail_after(self._client.options.timeout_seconds) as first_line:
+                    await self._read(first_line)
             had_lines, self._index = self._index != _NO_LINE, _NO_LINE
             self.has_missed |= had_lines
             if not self._stream.cancelled_caught:
@@ -57,7 +59,7 @@ class Events:
                 failures = 1 if had_lines else failures + 1
                 await trio.sleep(_BACKOFF.wait_seconds(failures, random))
 
-    async def _read(self) -> None:
+    async def _read(self, first_line: trio.CancelScope) -> None:
         async with self._client.stream(
             "GET", "/v1/event/stream", query=self._query, timeout_seconds=_SILENCE_SECONDS
         ) as stream:
@@ -65,6 +67,7 @@ class Events:
             async for chunk in stream.chunks():
                 *lines, rest = (rest + chunk).split(b"\n")
                 for line in filter(None, lines):
+                    first_line.deadline = inf
                     self._take(*read_events(json.loads(line)))
                 if len(rest) > _LINE_MAX_BYTES:
                     return

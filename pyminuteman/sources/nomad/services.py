@@ -2,6 +2,7 @@
 
 1. An instance that its own client has deregistered is stopping. It is a halted backend before it goes, so that its removal is
    not held back. Its allocation tells whether that is so. The events would too, but Nomad drops them when there are many.
+   If it was its VIP's last and its service has others, it first stays in use for a moment: a canary may be about to follow it.
 2. The instances of a lost client may still work. They stay while their VIP has no others, for at most five minutes.
 3. Nomad does not list a service without instances. Its VIPs stay for those five minutes too, so that no rival takes them.
 4. IPVS bypasses its own host's port mappings, so an instance on a bridge waits until its address there is known.
@@ -11,17 +12,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import lru_cache
 from math import inf
 from typing import Final, NamedTuple
 
-from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.nomad.answers import Allocation, Registration, Service
 from pyminuteman.sources.tagged_services import Instance, assemble
-from pyminuteman.sources.tags import is_claim
+from pyminuteman.sources.tags import claimed_key, is_claim
 from pyminuteman.vips.model import VIP
 
 KEPT_SECONDS: Final = 300.0
+_HANDOVER_SECONDS: Final = 5.0
+"""At a promotion, one client stops the old instances and another changes the canary's tags, in any order."""
 _HALTED_SECONDS: Final = 2.0
 _MANY_HALTED_SECONDS: Final = 30.0
 """If most instances stop, a node that is busy or restarting must not miss the reason. It would hold the removal back."""
@@ -38,11 +42,13 @@ class _Place(NamedTuple):
     port: int
 
 
-class _Gone(NamedTuple):
+@dataclass(slots=True)
+class _Gone:
     instance: Instance
     """With the claim of its place, and no other."""
     is_stopped: bool
     since: float
+    halted_at: float = inf
 
 
 class Services:
@@ -135,25 +141,44 @@ class Services:
         halted_seconds = _MANY_HALTED_SECONDS if stopping > max(1, len(working)) else _HALTED_SECONDS
         kept: list[tuple[_Place, Instance | None]] = []
         self.due = inf
-        for place, (instance, is_stopped, since) in list(self._gone.items()):
+        for place, gone in list(self._gone.items()):
             has_successor = (place.service.namespace, place.claim) in in_namespace
             has_moved = has_successor and (place.service, place.claim) not in served  # as when a service is renamed
+            may_get_successor = not has_successor and place.service in self.registrations
+            listed: Instance | None = gone.instance
             if place in working or has_moved:
-                del self._gone[place]
-            elif is_stopped and now < since + halted_seconds:
+                until = now
+            elif not gone.is_stopped:
+                until = now if has_successor else gone.since + KEPT_SECONDS
+            elif may_get_successor and gone.halted_at == inf and now < gone.since + _HANDOVER_SECONDS:
+                until = gone.since + _HANDOVER_SECONDS
+            else:
+                gone.halted_at = min(gone.halted_at, now)
+                until = gone.halted_at + halted_seconds
                 # Without its settings, which must not count against those of its successors.
-                kept.append((place, replace(instance, weight=0, is_halted=True, tags=frozenset({place.claim}))))
-                self.due = min(self.due, since + halted_seconds)
-            elif not has_successor and now < since + KEPT_SECONDS:
-                kept.append((place, None if is_stopped else instance))
-                self.due = min(self.due, since + KEPT_SECONDS)
+                listed = replace(gone.instance, weight=0, is_halted=True, tags=frozenset({place.claim}))
+                if until <= now and not has_successor:
+                    listed, until = None, gone.since + KEPT_SECONDS
+            if now < until:
+                kept.append((place, listed))
+                self.due = min(self.due, until)
             else:
                 del self._gone[place]
         return kept
 
 
 def _places(service: Service, rows: Iterable[Registration]) -> dict[_Place, Registration]:
-    return {_Place(service, tag, row.address, row.port): row for row in rows for tag in row.tags if is_claim(tag)}
+    return {_Place(service, tag, row.address, row.port): row for row in rows for tag in row.tags if _names_a_vip(tag)}
+
+
+@lru_cache(maxsize=1 << 16)
+def _names_a_vip(tag: str) -> bool:
+    """A tag with a mistake is not kept, or its problem would outlast its correction."""
+    try:
+        claimed_key(tag)
+    except SourceError:
+        return False
+    return True
 
 
 def _namespace(service: str) -> str:

@@ -40,6 +40,7 @@ _T = TypeVar("_T")
 _WAIT_SECONDS: Final = 45.0
 """It bounds how long a stalled proxy, a lost leader or a restore goes unnoticed."""
 _RETRY_SECONDS: Final = 10.0
+_FIRST_EVENT_SECONDS: Final = 2.0
 _STARTING_SECONDS: Final = 0.5
 _AUDIT_SECONDS: Final = 60.0
 _PAUSE_SECONDS: Final = 0.05
@@ -116,14 +117,15 @@ class _Api:
         path = f"/v1/service/{quote(service.name, safe='')}"
         return (await self._get(path, {"namespace": service.namespace}, answers.read_registrations))[0]
 
-    async def allocation(self, name: str, service: Service) -> Allocation:
+    async def allocation(self, name: str, service: Service) -> Allocation | None:
+        """None if Nomad does not know it."""
         path = f"/v1/allocation/{quote(name, safe='')}"
         try:
             return (await self._get(path, {"namespace": service.namespace}, answers.read_allocation))[0]
         except HttpError as error:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
-        return Allocation(is_lost=True, mappings={})  # as after a restore
+        return None
 
     async def _get(
         self, path: str, query: Mapping[str, str], read: Callable[[Any], _T], wait_seconds: float = 0.0
@@ -153,17 +155,21 @@ class _Run:
         self._namespaces: set[str] = set()
         self._backlog: list[Service] = []
         self._audit_at = inf
+        self._may_have_forgotten = True
+        """Whether some services have not been read since a failure or a restore."""
         self._unread: dict[Service, str] = {}
         """The services that could not be read, with the reason."""
         self._incomplete: dict[Service, str] = {}
         """Those with an allocation that could not be read."""
 
     async def follow(self, latest: LatestState) -> NoReturn:
-        with trio.move_on_after(_RETRY_SECONDS):  # the first state must say whether the token is narrow
+        with trio.move_on_after(_FIRST_EVENT_SECONDS):  # the first state must say whether the token is narrow
             await self._events.has_begun.wait()
         while True:
             listed, index = await self._api.services(self._index, self._wait_seconds())
+            self._may_have_forgotten |= index < self._index
             await self._read(await self._stale(listed, index))
+            self._may_have_forgotten &= bool(self._backlog)
             self._index = index
             self._status.counters["states"] += latest.put(self._state())
             if self._unread:
@@ -213,6 +219,8 @@ class _Run:
         reading: dict[Service, tuple[Registration, ...]] = {}
         allocations: dict[str, Allocation] = {}
         self._unread, self._incomplete = {}, {}
+        # Purging a job deletes its allocations at once. But a Nomad that was restored or reinstalled has only forgotten them.
+        unknown = Allocation(is_lost=self._may_have_forgotten, mappings={})
 
         async def read_service(service: Service) -> None:
             try:
@@ -224,7 +232,7 @@ class _Run:
 
         async def read_allocation(name: str) -> None:
             try:
-                allocations[name] = await self._api.allocation(name, asked[name])
+                allocations[name] = await self._api.allocation(name, asked[name]) or unknown
             except (HttpError, SourceError) as error:
                 if isinstance(error, HttpError) and error.status is None:
                     raise

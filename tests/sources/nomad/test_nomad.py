@@ -97,9 +97,9 @@ def nomad(request, tmp_path):
 def read(nomad, tmp_path, monkeypatch):
     for module in (nomad_source, events):
         monkeypatch.setattr(module, "_BACKOFF", Backoff(0.1, 0.1))
-    for name in ("_WAIT_SECONDS", "_RETRY_SECONDS"):
+    for name in ("_WAIT_SECONDS", "_RETRY_SECONDS", "_FIRST_EVENT_SECONDS"):
         monkeypatch.setattr(nomad_source, name, 0.2)
-    for name in ("_HALTED_SECONDS", "_MANY_HALTED_SECONDS"):
+    for name in ("_HANDOVER_SECONDS", "_HALTED_SECONDS", "_MANY_HALTED_SECONDS"):
         monkeypatch.setattr(services, name, 0.2)
     (tmp_path / "token").write_text(nomad.token)
 
@@ -112,7 +112,8 @@ def read(nomad, tmp_path, monkeypatch):
         yield start
 
 
-def test_a_job_is_followed_until_it_stops_and_then_its_vip_stays_empty(nomad, read):
+@pytest.mark.parametrize("purge", [False, True])
+def test_a_job_is_followed_until_it_stops_and_then_its_vip_stays_empty(nomad, read, purge):
     reader = read()
     reader.has({})
     nomad.run("plain", {"plain": ["other"]})
@@ -122,10 +123,10 @@ def test_a_job_is_followed_until_it_stops_and_then_its_vip_stays_empty(nomad, re
     (vip,), stopped = reader.states[-1].vips, nomad.endpoints("web")
     assert (vip.principal, str(vip.settings.check)) == ("default", "http:/health")
 
-    nomad.stop("web")
+    nomad.stop("web", purge=purge)
     until(lambda: reader.states[-1].vips == (vip.with_backends(()),))
     assert reader.halted() == stopped
-    assert not any(state.problems or state.unknown for state in reader.states)
+    reader.is_quiet()
 
 
 def test_the_last_instances_of_a_lost_client_stay_in_use(nomad, read):
@@ -136,7 +137,7 @@ def test_the_last_instances_of_a_lost_client_stay_in_use(nomad, read):
     until(lambda: not reader.source._services.registrations)
     queries = reader.status.counters["queries"]
     until(lambda: reader.status.counters["queries"] > queries + 2)
-    assert list(map(reader.vips, reader.states)) == [expected]
+    assert all(reader.vips(state) == expected for state in reader.states)
 
 
 def test_no_job_takes_the_vip_of_another_namespace(nomad, read):
@@ -166,6 +167,8 @@ def test_a_bad_tag_affects_only_its_service(nomad, read):
     ):
         nomad.run("odd", {"odd": tags})
         reader.says(problem)
+    nomad.run("odd", {"odd": [SHARED]})
+    reader.is_quiet()
     assert all(reader.vips(state) == expected for state in reader.states)
     assert not any(vip.settings.check for state in reader.states for vip in state.vips)
 
@@ -206,7 +209,9 @@ def test_a_token_for_one_namespace_needs_the_option(nomad, read, tmp_path):
     nomad.stop("web", "shop")
     until(lambda: narrow.halted() == stopped, "a stop is known without events too")
     assert not without_token.states
-    assert (narrow.states[-1].unknown, named.states[-1].unknown, named.states[-1].problems) == ({None}, set(), ())
+    named.is_quiet()
+    assert all(state.unknown == {None} for state in narrow.states)
+    assert not named.states[-1].unknown
 
 
 def test_a_change_among_many_services_reads_only_its_own_and_their_stop_is_known(nomad, read):

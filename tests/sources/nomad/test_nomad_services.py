@@ -70,11 +70,18 @@ def test_lost_instances_go_after_five_minutes_unless_they_return(services):
     assert tell(services, 402, {WEB: [row(1)]}) == weights(services, 1000) == {"web": {1: 1}}
 
 
-def test_a_promoted_canary_is_halted_in_its_own_vip_and_brings_its_new_settings():
+def test_a_promoted_canary_leaves_its_own_vip_and_brings_its_new_settings():
     services = Services()
     tell(services, 0, {WEB: [row(1, PRODUCTION, "check=http:/old"), row(2, CANARY)]})
-    assert tell(services, 10, {WEB: [row(2, PRODUCTION, "check=http:/new")]}) == {"web": {1: 0, 2: 1}, "canary": {2: 0}}
+    assert tell(services, 10, {WEB: [row(2, PRODUCTION, "check=http:/new")]}) == {"web": {1: 0, 2: 1}, "canary": {2: 1}}
     assert [str(vip.settings.check) for vip in services.state(10).vips] == ["None", "http:/new"]
+    assert [weights(services, now)["canary"] for now in (15, 50)] == [{2: 0}, {}]
+
+
+def test_the_old_instances_serve_until_a_late_canary_has_its_tags(services):
+    tell(services, 1, {WEB: [row(1), row(2), row(3, CANARY)]})
+    assert tell(services, 10, {WEB: [row(3, CANARY)]})["web"] == {1: 1, 2: 1}
+    assert tell(services, 12, {WEB: [row(3)]})["web"] == {1: 0, 2: 0, 3: 1}
 
 
 def test_a_renamed_service_gets_its_vip_at_once(services):
@@ -147,3 +154,17 @@ async def test_a_change_without_an_event_behind_one_with_an_event_arrives_within
         assert states[-1].vips[0].backends[0].port == 20_000
         await trio.sleep(60)
         assert [backend.port for backend in states[-1].vips[0].backends] == [1]
+
+
+@on_virtual_clock
+async def test_a_restore_that_has_forgotten_the_allocations_stops_no_instance(tmp_path):
+    double = NomadDouble(poll_seconds=1)
+    double.is_open = True
+    double.run("web", {"web": ["minuteman.vip=tcp://web:80"]})
+    async with serving(double.answer, tmp_path) as server:
+        source = NomadSource("http://nomad.invalid", server.http)
+        async with collecting(source) as states:
+            await trio.sleep(5)
+            double.rows, double.allocations, double.index = [], {}, 1
+            await trio.sleep(120)
+    assert (len(states), source._services.registrations) == (1, {})

@@ -49,8 +49,11 @@ class NomadDouble:
         names = {"ID": f"{name}-{port}", "JobID": job, "AllocID": f"a{port}", "Namespace": namespace, "ServiceName": name}
         return names | {"Address": HOST, "Port": port, "Tags": tags, "CreateIndex": port}
 
-    def stop(self, job: str, namespace: str = "default") -> None:
-        self._replace([row for row in self.rows if (row["JobID"], row["Namespace"]) == (job, namespace)], [])
+    def stop(self, job: str, namespace: str = "default", *, purge: bool = False) -> None:
+        stopped = [row for row in self.rows if (row["JobID"], row["Namespace"]) == (job, namespace)]
+        for row in stopped if purge else ():
+            self.allocations.pop(row["AllocID"], None)
+        self._replace(stopped, [])
 
     def endpoints(self, service: str, namespace: str = "default") -> set[str]:
         return {f"{row['Address']}:{row['Port']}" for row in self._instances(service, namespace)}
@@ -132,6 +135,7 @@ class NomadDouble:
                 for frame in frames:
                     if frame["Events"] and frame["Events"][0]["Payload"]["Service"]["Namespace"] in covered:
                         await reply.write(json.dumps(frame).encode() + b"\n")
+        await trio.sleep(5)  # a real one may close at once, or much later
         await reply.end()
 
 

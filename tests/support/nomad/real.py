@@ -169,8 +169,8 @@ class RealNomad:
         path = f"service/{name}?namespace={namespace}"
         self._server.wait_for(path, lambda rows: [row["Tags"] for row in rows if row["JobID"] == job] == [tags] * count)
 
-    def stop(self, job: str, namespace: str = "default") -> None:
-        self._server.ask("DELETE", f"job/{job}?namespace={namespace}")
+    def stop(self, job: str, namespace: str = "default", *, purge: bool = False) -> None:
+        self._server.ask("DELETE", f"job/{job}?namespace={namespace}&purge={str(purge).lower()}")
 
     def endpoints(self, service: str, namespace: str = "default") -> set[str]:
         return {
