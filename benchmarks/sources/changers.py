@@ -129,7 +129,8 @@ class Nomad:
     def __init__(self, directory: Path) -> None:
         role = nomad.server_role() | nomad.client_role("127.0.0.1", "lo")
         self._agent = nomad.Agent("127.0.0.1", directory, role, nullcontext)
-        self._agent.prefix = "unshare", "--pid", "--fork", "--kill-child", *nomad.UNPRIVILEGED  # its task ends with it
+        # Its task ends with it.
+        self._agent.prefix = "unshare", "--pid", "--fork", "--kill-child", *nomad.UNPRIVILEGED, "--pdeathsig=keep"
         self.source = f"nomad:{self._agent.url}"
         self.connections = 0
         """The most that the source has held before a change."""

@@ -115,7 +115,7 @@ def measure(run: Run) -> dict[str, Any]:
 
 def remarks(talk: str) -> list[str]:
     """What the process said beyond what it always does: that it lost its source for a moment, say."""
-    usual = ("scope: ", "the table is as desired", "edit 1 destination: ", "add ", "ended; ")
+    usual = ("scope: ", "the table is as desired", "edit 1 destination: ", "add ", "remove 1 destination: ", "ended; ")
     return [line for line in talk.splitlines() if not line.startswith(usual)]
 
 

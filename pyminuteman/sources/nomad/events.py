@@ -90,8 +90,11 @@ class Events:
                 await self._arrived.wait()
         return self._index >= index
 
-    def take_changed(self, index: int) -> set[Service]:
-        """The services that have changed. Those whose change is newer than the leader's index are returned once more."""
-        changed = set(self._changed)
+    def take_changed(self, before: int, index: int) -> set[Service]:
+        """The services that have changed since the index ``before``. A new stream also repeats older events.
+
+        Those whose change is newer than the leader's ``index`` are returned once more.
+        """
+        changed = {service for service, at in self._changed.items() if at > before}
         self._changed = {service: at for service, at in self._changed.items() if at > index}
         return changed

@@ -204,7 +204,7 @@ class _Run:
         elif index > self._index:
             is_explained = await self._events.explain(index)
             self._audit_at = min(self._audit_at, now + _AUDIT_SECONDS) if is_explained else now
-        stale = self._events.take_changed(index) & listed
+        stale = self._events.take_changed(self._index, index) & listed
         stale |= listed ^ self._services.registrations.keys()
         stale |= self._unread.keys() | self._incomplete.keys() | self._services.starting()
         if self._events.has_missed or now >= self._audit_at:
