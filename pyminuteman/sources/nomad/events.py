@@ -60,9 +60,7 @@ class Events:
                 await trio.sleep(_BACKOFF.wait_seconds(failures, random))
 
     async def _read(self, first_line: trio.CancelScope) -> None:
-        async with self._client.stream(
-            "GET", "/v1/event/stream", query=self._query, timeout_seconds=_SILENCE_SECONDS
-        ) as stream:
+        async with self._client.stream("GET", _PATH, query=self._query, timeout_seconds=_SILENCE_SECONDS) as stream:
             rest = b""
             async for chunk in stream.chunks():
                 *lines, rest = (rest + chunk).split(b"\n")

@@ -84,8 +84,9 @@ class Services:
         for place, row in self._vanished(reading):
             tags = frozenset(tag for tag in row.tags if tag == place.claim or not is_claim(tag))
             is_stopped = row.allocation in allocations and not allocations[row.allocation].is_lost
-            is_stopped |= row.allocation in self._starting  # it has never been a backend
-            self._gone[place] = _Gone(replace(self._instance(place.service, row), tags=tags), is_stopped, now)
+            gone = self._gone[place] = _Gone(replace(self._instance(place.service, row), tags=tags), is_stopped, now)
+            if row.allocation in self._starting:  # it has never been a backend, and must not become one now
+                gone.is_stopped, gone.halted_at = True, now
         for name, allocation in allocations.items():
             if allocation.mappings is None:
                 self._starting.add(name)

@@ -84,6 +84,17 @@ def test_the_old_instances_serve_until_a_late_canary_has_its_tags(services):
     assert tell(services, 12, {WEB: [row(3)]})["web"] == {1: 0, 2: 0, 3: 1}
 
 
+def test_an_instance_that_goes_before_it_has_an_address_is_never_used(services):
+    assert tell(services, 10, {WEB: [row(1), row(2), row(3, CANARY)]}, a3=STARTING)["canary"] == {}
+    assert tell(services, 11, {WEB: [row(1), row(2)]}, a3=LOST)["canary"] == {3: 0}
+
+
+def test_a_tag_with_a_mistake_is_not_kept(services):
+    services.update({OTHER: [row(3, "vip=web:80x")]}, {}, 10)
+    assert services.state(10).problems
+    assert tell(services, 11, {OTHER: []}) == {"web": {1: 1, 2: 1}}
+
+
 def test_a_renamed_service_gets_its_vip_at_once(services):
     assert tell(services, 10, {WEB: [], OTHER: [row(3)]}) == {"web": {3: 1}}
 
@@ -113,7 +124,11 @@ def test_an_allocation_gives_the_endpoints_on_its_bridge(answer, mappings):
 def test_another_shape_is_never_an_empty_list(answer):
     with pytest.raises(TypeError):
         read_registrations(answer)
-    assert read_events({}) == (0, [])
+
+
+def test_events_name_their_services_and_a_heartbeat_names_none():
+    event = {"Payload": {"Service": {"Namespace": "default", "ServiceName": "web"}}}
+    assert [read_events(frame) for frame in ({"Index": 7, "Events": [event]}, {})] == [(7, [WEB]), (0, [])]
 
 
 @pytest.mark.parametrize("fault", [403, 500, "odd"])
