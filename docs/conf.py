@@ -2,6 +2,9 @@
 
 from pathlib import Path
 
+from pygments.lexers.special import TextLexer
+from sphinx.highlighting import lexer_classes
+
 from pyminuteman import __version__
 
 project = "pyminuteman"
@@ -12,6 +15,7 @@ extensions = ["myst_parser", "sphinx.ext.autodoc", "site_docstrings"]
 myst_heading_anchors = 6
 highlight_language = "none"
 smartquotes = False
+lexer_classes["hcl"] = TextLexer  # the lexer of that name knows only Terraform's blocks, and fails on Nomad's
 
 default_role = "literal"
 autodoc_member_order = "bysource"
