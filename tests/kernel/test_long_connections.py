@@ -56,8 +56,8 @@ class Site:
                 self.listeners[address] = self.stack.enter_context(listener)
         vip = VIPS[version] if version == 4 else f"[{VIPS[version]}]"
         self._document += f'[[vip]]\nlisten = "tcp://{vip}:{port}"\nbackend = [{{ address = "{address}", port = {PORT} }}]\n'
-        # A server accepts the connection of a default check whose daemon stalls, and cannot tell it from that of a knock.
-        self._document += 'check = ""\n'
+        # If the daemon stalls in a check, or in the probe after a refused connection, the server accepts that connection.
+        self._document += 'check = ""\nsecond_chance = false\n'
 
     def start(self, *nodes):
         self.cluster.say(HOST, self._document)
