@@ -82,16 +82,18 @@ def row_of(set_up: SetUp, tool: str, way: Way) -> dict[str, str]:
     }
 
 
-def assert_answers(connections: Mapping[Way, socket.socket], when: str) -> None:
+def assert_answers(site: Site, connections: Mapping[Way, socket.socket], when: str) -> None:
     answers = ask(connections.values())
-    wrong = [f"{way}: {answers[end]}" for way, end in connections.items() if answers[end] != str(way.vip.port)]
+    wrong = [
+        f"{way}: {answers[end]}{site.traces_of(end)}" for way, end in connections.items() if answers[end] != str(way.vip.port)
+    ]
     assert not wrong, f"{when}, {len(wrong)} of {len(connections)} paths fail:\n" + "\n".join(wrong)
 
 
 def try_every_path(site: Site, is_limit: Callable[[Way], bool], when: str) -> dict[Way, socket.socket]:
     """Return the connections of the paths that work."""
     working = {way: site.connect(way) for way in site.ways() if not is_limit(way)}
-    assert_answers(working, when)
+    assert_answers(site, working, when)
     assert site.status()["problems"] == [], when
 
     limited = {way: site.connect(way) for way in site.ways() if is_limit(way)}
@@ -124,9 +126,9 @@ def test_each_path_works_or_is_a_limit(set_up: SetUp, packet_filter: str, tmp_pa
         site.start()
         kept = try_every_path(site, is_limit, "at first")
         site.stop()
-        assert_answers(kept, "while the daemon is stopped")
+        assert_answers(site, kept, "while the daemon is stopped")
         site.start()
-        assert_answers(kept, "on open connections after a restart")
+        assert_answers(site, kept, "on open connections after a restart")
         try_every_path(site, is_limit, "after a restart")
 
 

@@ -349,6 +349,12 @@ class Site:
             target = address_of(HOST, vip.version), vip.host_port
         return self.connect_to(way.client, vip.protocol, target, source)
 
+    def traces_of(self, end: socket.socket) -> str:
+        """The host's entries and sockets with the port of a client whose connection has failed."""
+        with self.cluster.namespaces.inside(HOST):
+            lines = [line for command in (["ipvsadm", "-Lnc"], ["ss", "-Htuan"]) for line in run_command(command).splitlines()]
+        return "".join(f"\n    {line}" for line in lines if f":{end.getsockname()[1]} " in f"{line} ")
+
     def connect_to_closed_port(self, client: str, protocol: str, version: int) -> socket.socket:
         return self.connect_to(client, protocol, (self.vip_addresses[version], CLOSED_PORT))
 
