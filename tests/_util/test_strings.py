@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman._util.strings import abbreviate, counted, parse_digits, printable
+from pyminuteman._util.strings import abbreviate, counted, duration_text, parse_digits, printable
 from pyminuteman.addresses import parse_endpoint, parse_network
 
 
@@ -39,3 +39,8 @@ def test_a_count_has_its_noun_in_singular_or_plural() -> None:
 def test_control_characters_are_replaced() -> None:
     assert printable("a\nb\x1b[0m") == "a b [0m"
     assert printable("é\0", "?") == "é?"
+
+
+@pytest.mark.parametrize(("seconds", "text"), [(3599, "59 min 59 s"), (3599.6, "1 h 0 min"), (7520, "2 h 5 min")])
+def test_a_duration_of_an_hour_or_more_leaves_out_the_seconds(seconds: float, text: str) -> None:
+    assert duration_text(seconds) == text

@@ -152,3 +152,12 @@ def test_the_first_failure_decides_only_if_it_is_an_answer_and_nothing_is_decide
 def test_the_longest_detection_is_one_interval_and_then_checks_that_all_time_out() -> None:
     policy = CheckPolicy(interval_seconds=10, undecided_interval_seconds=2, timeout_seconds=1, fall=3, jitter=0.5)
     assert policy.longest_detection_seconds == (15 + 1) + (3 + 1) + (3 + 1)
+
+
+@pytest.mark.parametrize(("results", "healthy"), [("", False), ("+", True), ("-++", False)])
+def test_passes_that_are_recorded_together_count_towards_rise_until_a_check_fails(results: str, healthy: bool) -> None:
+    state = fed(CheckPolicy(rise=3, starts_healthy=False), "")
+    state.begin_with_passes(2)
+    for result in results:
+        state.record(result == "+", 0.0)
+    assert state.healthy is healthy

@@ -423,3 +423,11 @@ def test_a_second_reading_has_the_same_warnings_and_names() -> None:
     assert (len(first.warnings), len(first.named)) == (1, 1)
     assert read_document(document, lambda _check: None) == first
     assert len(read_document(document).faults) == 1, "a document from the network has no host names"
+
+
+@pytest.mark.parametrize(("protocols", "warnings"), [(["udp"], 1), (["tcp"], 0), (["tcp", "udp"], 0)])
+def test_a_drain_gets_a_warning_if_its_entry_has_only_udp_vips(protocols: list[str], warnings: int) -> None:
+    entry = {"listen": [f"{protocol}://198.18.0.1:53" for protocol in protocols], "drain": 30}
+    reading = read_document({"vip": [entry]}, lambda _check: None)
+    assert len(reading.vips) == len(protocols)
+    assert [text.startswith("drain has no effect on a UDP VIP") for _, text in reading.warnings] == [True] * warnings

@@ -69,3 +69,14 @@ def test_the_command_line_takes_a_command_only_from_operators(monkeypatch, capsy
     sources = SourceSet([SourceType().convert(" Labels:x", None, None)])
     trio.run(first_states, sources, 60)
     assert (bool(sources.claims()), "cannot name a program" in capsys.readouterr().err) == (is_taken, not is_taken)
+
+
+def test_a_state_whose_checks_name_no_file_is_left_as_it_is():
+    state = SourceState((web(PLAIN, 1),), rivals=(web(None, 2),))
+    assert without_host_files(state, []) is state
+
+
+def test_a_refused_check_does_not_affect_the_other_vips_of_its_source():
+    other = VIP.tcp(VIPName("db", "labels"), 5432, [], VIPSettings(check=PLAIN))
+    state = without_host_files(SourceState.of([web(COMMAND, 1), other]), [])
+    assert (state.vips, state.unknown, len(state.problems)) == ((other,), {web(COMMAND).key}, 1)

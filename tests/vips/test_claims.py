@@ -92,3 +92,10 @@ def test_a_claimant_that_is_there_keeps_its_place_on_every_node() -> None:
     standing = [claim("n1", principal="a", order=3), claim("n2", principal="a", order=5), claim("n3", principal="b", order=4)]
     assert order_of_new_claim(standing, ("mesos", "a")) == 3
     assert order_of_new_claim(standing, ("nomad", "a")) == 6
+
+
+def test_a_claim_without_a_title_takes_that_of_another_node_without_a_conflict() -> None:
+    for nodes in permutations(["n1", "n2"]):
+        titled = Claim(VIP(WEB, (), VIPSettings(title="shop"), "marathon"), "mesos", nodes[0])
+        vip, conflicts = join([titled, claim(nodes[1])])
+        assert (vip.settings.title, conflicts) == ("shop", ())

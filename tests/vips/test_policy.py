@@ -326,3 +326,13 @@ def test_the_quick_look_at_a_backend_refuses_what_parsing_refuses() -> None:
     for address in addresses - {"0.0.0.0"}:  # noqa: S104 - no backend can have it
         refusals = OPEN.judge([claim("11.0.0.2", Backend(address, 80))]).refusals
         assert bool(refusals) == bool(forbidden_kind(address)), address
+
+
+@pytest.mark.parametrize(
+    ("address", "port", "depends"), [("10.0.0.1", 22, True), ("10.0.0.1", 80, False), ("10.0.0.9", 22, False)]
+)
+def test_a_verdict_depends_on_a_host_if_a_backend_is_on_one_of_its_guarded_ports(
+    address: str, port: int, depends: bool
+) -> None:
+    policy = Policy(guarded_ports=frozenset({22}))
+    assert policy.depends_on_hosts(claim(FOO, Backend(address, port)), HOSTS) is depends

@@ -17,6 +17,7 @@ from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.naming.allocation import AddressRange
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, Reason, Resolution, resolve
+from pyminuteman.vips.table.failures import Outage, outage
 
 WEB = VIPKey.tcp("11.0.0.1", 80)
 FOO = VIPKey.tcp(VIPName("/foo", "marathon"), 80)
@@ -408,3 +409,17 @@ def test_a_backend_that_fails_its_sources_check_is_only_a_last_resort() -> None:
     alone = resolved(sick)
     assert (alone.exclusions, [failure.reason for failure in alone.failed_open]) == ((), [Reason.UNHEALTHY])
     assert not any(weights(resolved(sick, settings=VIPSettings(when_all_fail="refuse"))).values())
+
+
+def test_adjustments_are_empty_until_they_have_an_order_or_evidence() -> None:
+    assert Adjustments().is_empty
+    assert not Adjustments(weights={(WEB, A.key): 0}).is_empty
+    assert not Adjustments(unhealthy=frozenset({(WEB, A.key)})).is_empty
+
+
+def test_a_vip_without_a_backend_in_use_is_down_unless_all_are_drained() -> None:
+    first_drained = Adjustments(drained=frozenset({(WEB, A.key)}))
+    refusing = VIPSettings(when_all_fail="refuse")
+    assert outage(resolved(A, B, adjustments=first_drained)) is None
+    assert outage(resolved(A, adjustments=first_drained)) is Outage.EMPTY
+    assert outage(resolved(A, B, settings=refusing, reach={B.agent: Reach.DOWN}, adjustments=first_drained)) is Outage.DOWN

@@ -1,6 +1,8 @@
 """Requests for the conntrack entries of some destinations, and the entries that come back."""
 
+import struct
 import sys
+from ipaddress import ip_address
 
 import pytest
 
@@ -82,3 +84,16 @@ def test_a_check_is_looked_up_and_extended_by_its_original_tuple(family):
     assert list(messages(nfnetlink.get_connection(client, target))) == [(0x101, named)]
     extension = nfnetlink.set_timeout(an_entry(family, "CLOSE", 2, 0).flow, 70)
     assert list(messages(extension)) == [(0x100, named + attribute(7, (70).to_bytes(4)))]
+
+
+@pytest.mark.parametrize(("family", "address_type"), [(IPV4, 1), (IPV6, 4)])
+def test_a_translation_is_a_new_entry_with_another_source_and_a_fixed_timeout(family, address_type):
+    """The numbers are those of ``nfnetlink_conntrack.h`` and ``nf_conntrack_common.h``."""
+    client, seen_as, server = PLACES[family]
+    request = nfnetlink.add_translation(client, server, seen_as, 5)
+    assert struct.unpack_from("=4xHH8xB", request) == (0x100, 0x605, family)  # REQUEST, ACK, EXCL and CREATE
+    assert request[20:].startswith(a_tuple(1, client, server) + a_tuple(2, server, client))
+    found = attributes(request[20:])
+    port = attribute(3 | NESTED, attribute(1, seen_as[1].to_bytes(2)))
+    assert found[6] == attribute(address_type, ip_address(seen_as[0]).packed) + port
+    assert (int.from_bytes(found[7]), int.from_bytes(found[3])) == (5, 0x408)  # IPS_FIXED_TIMEOUT and IPS_CONFIRMED

@@ -105,3 +105,10 @@ def test_what_cannot_be_read_is_left_alone_and_counted() -> None:
     change(index, {KEYS.shared(flag): b"nonsense"})
     assert index.invalid == 2
     assert index.read(flag) is None
+
+
+def test_a_key_is_listed_once_and_in_order_while_it_has_an_owner() -> None:
+    index = index_of({KEYS.own(ONE, "a/2"): b"", KEYS.own(TWO, "a/2"): b"", KEYS.own(ONE, "a/1"): b"", KEYS.own(ONE, "b"): b""})
+    assert index.keys("a/") == ["a/1", "a/2"]
+    change(index, {}, gone=(KEYS.own(ONE, "a/1"), KEYS.own(ONE, "a/2")))
+    assert index.keys("a/") == ["a/2"]

@@ -25,9 +25,11 @@ from trio.testing import MockClock
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api.options import METRICS_LABELS
+from pyminuteman.controller.events.failure_history import Failures
 from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
+from pyminuteman.controller.refusals import Refusals
 from pyminuteman.controller.status.snapshot import Faults
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.ipvs import Counters, Rates, Service, ServiceKey, ServiceStatistics
@@ -42,7 +44,8 @@ from pyminuteman.server.metrics.subjects import SUBJECTS
 from pyminuteman.server.metrics.table import ANSWERS, METRICS, SOURCE_GAUGES
 from pyminuteman.server.metrics.traffic import BACKENDS, LATENCY, OUTCOMES, SERVICES
 from pyminuteman.sources.base import SourceState, SourceStatus
-from tests.api.double import WEB, Double, observation, unix_api
+from pyminuteman.vips.model import VIPKey
+from tests.api.double import TWO, WEB, Double, observation, unix_api
 from tests.support.patience import PATIENT_CONFIG
 from tests.support.tools import tool
 
@@ -505,3 +508,15 @@ def test_the_reference_lists_every_metric_with_its_meaning() -> None:
     text = REFERENCE.read_text()
     documented = dict(re.findall(r"(?m)^\| `([a-z_0-9]+)` \| \w+ \| [^|]* \| (.+?) \|$", text))
     assert documented == {name: meaning.replace("|", "\\|") for name, meaning in all_names().items()}
+
+
+def test_the_failures_of_a_backend_are_counted_only_while_its_vip_exists() -> None:
+    failures = {VIPKey.tcp("11.0.9.9", 80): {TWO: Failures(7)}, WEB: {TWO: Failures(3)}}
+    found = told(failures=failures)["minuteman_backend_failures_total"]
+    assert rows(found, "service", "backend") == {(str(WEB), str(TWO)): 3}
+
+
+def test_the_refusals_of_a_vip_count_as_failed_connections_without_a_backend() -> None:
+    found = told(refused={WEB: Refusals(4)})
+    assert rows(found["minuteman_connections_failed_total"], "service", "backend")[str(WEB), ""] == 4
+    assert rows(found["minuteman_connections_opened_total"], "service", "backend")[str(WEB), ""] == 0

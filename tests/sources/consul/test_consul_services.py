@@ -544,3 +544,15 @@ def test_a_setting_goes_with_its_last_tag_and_an_invalid_tag_of_an_unknown_insta
     before = tagged(instance(1, PRODUCTION, *OF_CANARY))
     catalog = {"web": {f"minuteman.{PRODUCTION}", "minuteman.when_all_fail=never"}}
     assert checks_in(assemble({}, catalog, {"web": [instance(1)]}, with_agents=False, last=before)) == [("None", "keep")]
+
+
+def test_new_vips_of_one_service_take_no_setting_from_an_unknown_instance():
+    state = tagged(instance(1), instance(2, CANARY), tags=("minuteman.scheduler=rr",))
+    assert [vip.settings.scheduler for vip in state.vips] == ["wlc", "wlc"]
+
+
+def test_a_problem_that_two_vips_of_a_service_share_is_reported_once():
+    both = PRODUCTION, CANARY
+    state = tagged(instance(1, *both, "scheduler=wrr"), instance(2, *both, "scheduler=rr"))
+    assert len(state.vips) == 2
+    assert reasons(state) == "service web: its instances disagree on scheduler: using wrr, not rr"

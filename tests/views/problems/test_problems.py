@@ -10,6 +10,7 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.evidence.shared_results import VIPVerdict
 from pyminuteman.controller.claims.edits import Kept
+from pyminuteman.controller.refusals import RECENT_SECONDS, Refusals
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import ForwardingMethod
 from pyminuteman.membership import Member, MemberStatus
@@ -119,3 +120,30 @@ def test_a_fresh_crash_comes_first_among_many_old_problems() -> None:
         first, *_, last = texts(kind, seen)
         assert first.startswith("i-199 ")
         assert last.startswith("190 more ")
+
+
+def test_several_ignored_entries_of_a_source_are_one_problem() -> None:
+    state = SourceState((), (SourceProblem("a.toml", "no TOML"), SourceProblem("b.toml", "no port")))
+    runner = replace(observation().runners[0], state=state)
+    assert texts("source_problem", observation(runners=(runner,))) == [
+        "source web: 2 entries are ignored. The first is a.toml: no TOML"
+    ]
+
+
+def test_a_vip_without_backends_is_a_problem_only_while_it_refuses_clients() -> None:
+    table = DesiredTable()
+    table.replace([Claim(VIP(WEB))])
+    idle = observation(desired=table.refresh(lambda _: Reach.UP))
+    assert texts("backends", idle) == []
+    assert texts("backends", replace(idle, refused={WEB: Refusals(1, idle.moment.clock - RECENT_SECONDS - 1)})) == []
+    assert texts("backends", replace(idle, refused={WEB: Refusals(1, idle.moment.clock)})) == [
+        f"{WEB} refuses its clients: its source has no backend that is ready. Start or repair an instance, or remove the VIP"
+    ]
+
+
+def test_a_vip_whose_backends_are_all_out_is_a_problem_that_counts_them() -> None:
+    pool = tuple(replace(backend, agent=backend.address) for backend in ON_NODES)
+    table = DesiredTable()
+    table.replace([Claim(VIP(WEB, pool, VIPSettings(when_all_fail="refuse")))])
+    (text,) = texts("backends", observation(desired=table.refresh(lambda _: Reach.DOWN)))
+    assert text.startswith(f"{WEB} refuses its clients: all 2 backends are out.")
