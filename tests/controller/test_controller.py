@@ -270,3 +270,15 @@ def test_backends_at_a_new_address_of_this_host_become_its_own() -> None:
         node.look(source)
         at_once(node.controller.steering.follow([], SourceHealthConfig()))
         assert [backend.address for backend in node.controller.steering.checks()] == here
+
+
+def test_a_cut_counts_the_connections_to_its_backends_and_to_the_drained_ports_of_this_host() -> None:
+    node = Node(others=claimed(on(HERE), on(THERE)))
+    node.members = members((record(2, THERE), MemberStatus.ALIVE))
+    node.begin()
+    port, there = ServiceKey.tcp(HERE, 5000), BackendKey(THERE, 8080)
+    node.controller.host_ports, node.controller.drains_ports = lambda: {port: WEB}, lambda: True
+    node.controller.overrides = Overrides(node_drains={ME: Override("ann", 0.0, cuts=True)})
+    node.look()
+    tallies = [(SERVICE, there, 1), (port, BackendKey(HERE, 5000), 20), (ServiceKey.tcp("11.0.0.9", 80), there, 300)]
+    assert [node.controller.count_cut(target, tallies) for target in ((WEB, there), OTHER, ME)] == [1, 1, 20]

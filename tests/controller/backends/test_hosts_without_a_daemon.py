@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.backends.watchers.prober import check_of
 from pyminuteman.controller.backends.watchers.signs_of_life import OpenConnections
 from pyminuteman.ipvs import Destination, ForwardingMethod, Service
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates, ServiceStatistics
@@ -146,3 +147,11 @@ def test_a_stopped_backend_goes_only_when_the_network_reports_its_host_and_silen
     host.is_unreachable = True
     host.run(3)
     assert host.weights() == {2: 1}
+
+
+@pytest.mark.parametrize(("weight", "asks_link"), [(0, True), (1, False)])
+def test_a_probe_asks_the_link_only_about_a_host_with_a_stopped_backend(weight: int, asks_link: bool) -> None:
+    beside = VIP(VIPKey(WEB.protocol, WEB.host, 81), (FIRST, Backend("10.0.0.2", 80)))
+    host = Watched(replace(FIRST, weight=weight), beside)
+    assert host.seconds_until_cut()
+    assert {check_of(probe).asks_link for _, probe in host.probed if probe.asks_for_any_sign} == {asks_link}

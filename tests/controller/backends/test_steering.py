@@ -248,3 +248,27 @@ def test_a_decision_has_no_effect_until_it_is_adopted_and_leaves_the_previous_on
     steering.adopt(decision, host.now)
     assert [exclusion.backend for exclusion in host.table.refresh(lambda _host: Reach.UP).exclusions] == [key(1)]
     assert repr(previous) == shown[0]
+
+
+def test_only_passes_of_default_checks_for_backends_without_trouble_change_no_weight() -> None:
+    host = Watcher(web(2))
+    assert host.steering.only_confirm({key(1): PASSES, key(2): PASSES})
+    assert not host.steering.only_confirm({key(1): PASSES, key(2): FAILS})
+    assert not host.steering.only_confirm({key(1): replace(UNDECIDED, failure=SILENT)})
+    host.checked({2: FAILS})
+    assert not host.steering.only_confirm({key(2): PASSES})
+    assert host.steering.only_confirm({key(1): PASSES})
+
+
+@pytest.mark.parametrize("default", ["", "http:/ready"], ids=["alone", "equal to the default"])
+def test_a_pass_of_a_vips_own_check_may_change_a_weight(default) -> None:
+    steering = Watcher(web(1, check=HTTP), web(1, VIPKey.tcp("11.0.0.2", 80)), default=default).steering
+    (check,) = steering.checks()
+    assert not steering.only_confirm({check: PASSES})
+
+
+@pytest.mark.parametrize(("weight", "later"), [(1, 0), (0, 1)])
+def test_a_restart_does_not_doubt_a_backend_to_which_its_source_gives_no_weight(weight, later) -> None:
+    host = Watcher(VIP(WEB, (backend(1), replace(backend(2), weight=weight))), default="", kernel={1: 1, 2: 0})
+    host.claim(web(2))
+    assert host.weights() == {1: 1, 2: later}

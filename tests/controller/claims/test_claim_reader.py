@@ -16,8 +16,10 @@ from pyminuteman.controller.claims.reader import ClaimReader
 from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership import open_membership
+from pyminuteman.testing.simulation.balancers import ReplicaReader
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.support.controller.lone_controller import Node
 from tests.support.patience import PATIENT_CONFIG
 from tests.support.waiting import until_async
 
@@ -116,3 +118,14 @@ async def test_a_large_update_yields_and_repeating_it_decodes_nothing() -> None:
         assert max(touched) <= 100, "it pauses after a small part of the work"
         await in_slices(reader.update(EVERYTHING))
         assert table.take_touched() == set()
+
+
+def test_a_stored_entry_does_not_replace_a_local_one_with_the_same_key() -> None:
+    stored = claim(1, "10.0.0.1")
+    local = Claim(stored.vip.with_backends([Backend("10.0.0.1", 80, weight=7)]), stored.source)
+    table = ClaimTable()
+    reader = ClaimReader(ReplicaReader(Node(own=encode([stored])).replica), table)
+    reader.set_local(encode([local]), ())
+    finish(reader.update(EVERYTHING))
+    (kept,) = table.all()
+    assert [backend.weight for backend in kept.vip.backends] == [7]

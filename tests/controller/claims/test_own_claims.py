@@ -155,3 +155,40 @@ def test_a_rival_gets_the_vip_of_a_refused_claimant(first, rival, holder, publis
     judge = DesiredStateBuilder(claims, DesiredTable(), policy)
     found = at_once(own_claims([source], claims, node=ME, judge=judge, own_addresses={HERE}, hosts={THERE}, inherited=()))
     assert [accepted.principal for accepted in found.accepted["s"]] == ([winner] if winner else [])
+
+
+def said_with(memory: ClaimCache, source: SourceSnapshot, claims: ClaimTable, hosts: Collection[str] = ()) -> OwnClaims:
+    judge = DesiredStateBuilder(claims, DesiredTable(), Policy())
+    return at_once(
+        own_claims([source], claims, node=ME, judge=judge, own_addresses={HERE}, hosts=hosts, inherited=(), memory=memory)
+    )
+
+
+def test_a_cached_claim_is_described_again_when_its_backend_turns_out_to_be_on_a_host_of_the_cluster() -> None:
+    memory, claims, source = ClaimCache(), ClaimTable(), SourceSnapshot("a", SourceState.of([vip(0, THERE)]))
+    before = said_with(memory, source, claims)
+    after = said_with(memory, source, claims, {THERE})
+    assert after == said_with(ClaimCache(), source, claims, {THERE})
+    assert after != before
+
+
+@pytest.mark.parametrize("claimant", ["b", "a"], ids=["another source", "the same source"])
+def test_a_cached_claim_is_described_again_when_a_claim_of_another_node_changes_its_order(claimant: str) -> None:
+    memory, source = ClaimCache(), SourceSnapshot("a", SourceState.of([vip(0)]))
+    before = said_with(memory, source, ClaimTable())
+    claims = table((OTHER, Claim(vip(0, THERE), claimant, str(OTHER), order=3)))
+    after = said_with(memory, source, claims)
+    assert after == said_with(ClaimCache(), source, claims)
+    assert after != before
+
+
+@pytest.mark.parametrize(("holder_wins", "winner"), [(True, "b"), (False, "a")])
+def test_a_rival_that_holds_the_vip_keeps_it_if_the_source_says_so(holder_wins: bool, winner: str) -> None:
+    rule = Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8"))
+    policy = Policy((replace(rule, principal="a"), replace(rule, principal="b")))
+    first, rival = (VIP(KEYS[0], ALLOWED, principal=principal) for principal in "ab")
+    claims = table((ME, Claim(rival, "s", str(ME))))
+    source = SourceSnapshot("s", SourceState((first,), rivals=(rival,), holder_wins=holder_wins))
+    judge = DesiredStateBuilder(claims, DesiredTable(), policy)
+    found = at_once(own_claims([source], claims, node=ME, judge=judge, own_addresses={HERE}, hosts={THERE}, inherited=()))
+    assert [accepted.principal for accepted in found.accepted["s"]] == [winner]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from pyminuteman.addresses import Endpoint, NodeId
@@ -67,3 +69,19 @@ def test_events_of_other_membership_notifications(notification: Notification, to
     assert member_event(notification) == told
     assert told is None or told[0] in KINDS
     assert not is_about_member(notification)
+
+
+@pytest.mark.parametrize(
+    ("after", "text"),
+    [
+        (replace(ONE, name="web2"), "web2 has changed its name"),
+        (replace(ONE, name="web2", addresses=("10.0.0.9",)), "web2 has changed its name and addresses"),
+        (replace(ONE, version=2), "web1 has changed"),
+    ],
+)
+def test_the_event_of_an_updated_member_says_what_has_changed(after: Record, text: str) -> None:
+    assert member_event(MemberUpdated(record=after, previous=ONE)) == (
+        "member_updated",
+        text,
+        {"node": str(ONE.id), "name": after.name},
+    )

@@ -83,3 +83,10 @@ def test_a_node_that_is_known_is_called_by_its_name() -> None:
     ((_, text, data),) = override_events(Overrides(), Overrides({NODE: ANN}), since=0.0, names={NODE: "web1"}.__getitem__)
     assert text == "web1 is drained by ann: disk"
     assert data == {"target": f"node {NODE.short}", "by": "ann", "reason": "disk", "node": str(NODE), "name": "web1"}
+
+
+def test_the_event_of_a_cut_says_that_connections_are_cut() -> None:
+    cut = Overrides(backend_drains={(None, BACKEND): Override("ann", 5.0, "disk", cuts=True)})
+    ((kind, text, data),) = override_events(Overrides(), cut, since=0.0)
+    assert (kind, text) == ("drained", "10.0.0.1:8080 is drained, and its connections are cut, by ann: disk")
+    assert data["cut"] is True

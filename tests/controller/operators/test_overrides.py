@@ -227,3 +227,12 @@ def test_extra_override_fields_are_ignored() -> None:
         assert read_overrides({SharedKey.register(name): msgpack.packb(later)}) == now
     undone = read_overrides({SharedKey.register(name): msgpack.packb([*plain, True, "by mistake"])})
     assert (len(undone.weights), len(undone.undone)) == (0, 1)
+
+
+@on_virtual_clock
+async def test_a_cut_is_read_as_a_drain_that_cuts() -> None:
+    async with opened() as store:
+        for target in NODE, (WEB, BACKEND):
+            await overrides.cut(store, target, by="ann", reason="disk", at=5.0)
+        found, cut = read_overrides(store.shared()), Override("ann", 5.0, "disk", cuts=True)
+        assert (found.node_drains, found.backend_drains, found.weights) == ({NODE: cut}, {(WEB, BACKEND): cut}, {})

@@ -368,3 +368,13 @@ def test_nudges_have_limits_and_those_beyond_them_are_counted() -> None:
         waiting.add(Attempt(("10.9.9.9", port), TO_FIRST.server), (WEB,), kernel.now)
     batches = [len(batch) for batch in iter(kernel.nudges, [])]
     assert (max(batches), sum(batches), waiting.missed) == (nudges.AT_ONCE, nudges.WAITING_MAX, 2)
+
+
+def test_a_connection_that_ipvs_turns_away_counts_once_and_only_for_a_known_vip() -> None:
+    chances = Kernel(web()).chances
+    chances.turned_away(Attempt(CLIENT, VIP_PLACE), 1.0)
+    chances.turned_away(Attempt(CLIENT, VIP_PLACE), 2.0)
+    chances.turned_away(Attempt(CLIENT, ("11.0.0.9", 80)), 3.0)
+    assert chances.refusals == {WEB: (1, 1.0)}
+    chances.turned_away(Attempt(("10.9.9.9", 1001), VIP_PLACE), 4.0)
+    assert chances.refusals == {WEB: (2, 4.0)}

@@ -5,7 +5,12 @@ import trio
 
 from pyminuteman import VIP, Backend, HealthCheck, VIPSettings
 from pyminuteman.controller import loop
+from pyminuteman.controller.backends.checks.reboots import Reboots, boot_entry
+from pyminuteman.controller.backends.evidence.shared_results import Nodes
 from tests.controller.virtual_cluster import HOST, open_cluster
+from tests.support.controller.probing_host import WEB, backend, key
+from tests.support.controller.watcher import FAILS, HTTP, PASSES, Watcher
+from tests.support.messages import node_id
 from tests.support.virtual_time import on_virtual_clock
 
 SETTINGS = VIPSettings(check=HealthCheck("tcp", port=8008, interval_seconds=60))
@@ -138,3 +143,15 @@ async def test_a_pass_that_was_earned_after_the_reboot_counts(tmp_path, boots):
         for _ in range(100):
             await trio.sleep(0.1)
             assert in_use(client) == {2, 3}
+
+
+def test_a_backend_that_leaves_its_vip_no_longer_waits_for_a_pass():
+    vip = VIP(WEB, (backend(1), backend(2)), VIPSettings(check=HTTP))
+    host = Watcher(vip)
+    host.checked({1: PASSES, 2: FAILS})
+    reboots, nodes = Reboots(host.table, lambda _key: {}), Nodes(addresses={node_id(2): (key(2).address,)})
+    for boot in "first boot", "second boot":
+        reboots.follow({node_id(2): boot_entry(1, boot)}, nodes, host.steering.decision, host.now)
+    assert reboots.waiting({}, {}, host.now) == [(WEB, key(2))]
+    host.claim(vip.with_backends([backend(1)]))
+    assert reboots.waiting({}, {}, host.now) == []
