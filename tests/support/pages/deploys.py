@@ -55,7 +55,8 @@ def check_three_releases(hosts, start_program, *, vip, client_hosts, patience_se
         program.stdin.flush()
 
     def results():
-        return re.findall(r"(?m)^(?:deployed|failed|stopping).*", hosts.log(0))
+        # The first server of all may be checked before it listens. The warning "failed_open" is no result of a deploy.
+        return re.findall(r"(?m)^(?:deployed|failed:|stopping).*", hosts.log(0))
 
     def load(host):
         while not stopping.is_set():
