@@ -11,7 +11,9 @@ from typing import Final, NoReturn
 
 import trio
 
-from pyminuteman.http_client import HttpClient, HttpError
+from pyminuteman.errors import MinutemanError
+from pyminuteman.etcd.messages import LineSplitter
+from pyminuteman.http_client import HttpClient
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.nomad.answers import MALFORMED, Service, read_events
 
@@ -48,7 +50,7 @@ class Events:
     async def follow(self, random: Random) -> NoReturn:
         failures = 0
         while True:
-            with trio.CancelScope() as self._stream, suppress(HttpError, trio.TooSlowError, *MALFORMED):
+            with trio.CancelScope() as self._stream, suppress(MinutemanError, trio.TooSlowError, *MALFORMED):
                 with trio.fail_after(self._client.options.timeout_seconds) as first_line:
                     await self._read(first_line)
             had_lines, self._index = self._index != _NO_LINE, _NO_LINE
@@ -61,14 +63,11 @@ class Events:
 
     async def _read(self, first_line: trio.CancelScope) -> None:
         async with self._client.stream("GET", _PATH, query=self._query, timeout_seconds=_SILENCE_SECONDS) as stream:
-            rest = b""
+            lines = LineSplitter(_LINE_MAX_BYTES)
             async for chunk in stream.chunks():
-                *lines, rest = (rest + chunk).split(b"\n")
-                for line in filter(None, lines):
+                for line in lines.feed(chunk):
                     first_line.deadline = inf
                     self._take(*read_events(json.loads(line)))
-                if len(rest) > _LINE_MAX_BYTES:
-                    return
 
     def _take(self, index: int, services: list[Service]) -> None:
         self._changed |= dict.fromkeys(services, index)

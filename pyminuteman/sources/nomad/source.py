@@ -12,7 +12,6 @@ Needs httpx2, from the extra ``sources``.
 
 from __future__ import annotations
 
-import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -28,7 +27,16 @@ import trio
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.sources.base import LatestState, Source, SourceError, SourceProblem, SourceState, SourceStatus, feeding
+from pyminuteman.sources.base import (
+    LatestState,
+    Source,
+    SourceError,
+    SourceProblem,
+    SourceState,
+    SourceStatus,
+    feeding,
+    parse_json,
+)
 from pyminuteman.sources.nomad import answers
 from pyminuteman.sources.nomad.answers import Allocation, Registration, Service
 from pyminuteman.sources.nomad.events import Events
@@ -134,8 +142,9 @@ class _Api:
         timeout = wait_seconds + self._client.options.timeout_seconds
         async with self._client.stream("GET", path, query={**self._query, **query}, timeout_seconds=timeout) as response:
             body = await response.read(_ANSWER_MAX_BYTES)
+        answer = await parse_json(body, path)
         try:
-            found, index = read(json.loads(body)), int(response.headers["x-nomad-index"])
+            found, index = read(answer), int(response.headers["x-nomad-index"])
         except answers.MALFORMED:
             raise SourceError(f"the answer to {path} is not understood; is this a Nomad agent?") from None
         if not index:

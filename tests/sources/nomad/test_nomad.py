@@ -127,6 +127,8 @@ def test_a_job_is_followed_until_it_stops_and_then_its_vip_stays_empty(nomad, re
     until(lambda: reader.states[-1].vips == (vip.with_backends(()),))
     assert reader.halted() == stopped
     reader.is_quiet()
+    # Only a first line of the stream that comes late may have been reported.
+    assert {problem.where for state in reader.states for problem in state.problems} <= {"events"}
 
 
 def test_the_last_instances_of_a_lost_client_stay_in_use(nomad, read):
