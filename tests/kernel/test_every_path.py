@@ -120,8 +120,9 @@ def test_each_path_works_or_is_a_limit(set_up: SetUp, packet_filter: str, tmp_pa
 
     with ExitStack() as stack:
         site = Site(set_up, tmp_path, stack)
-        if (set_up.announce, set_up.masquerade) == ("standby", "auto") and packet_filter != "nft":
-            # These are a limit. Trying them leaks a reference to the device, and the kernel then loads no further module.
+        reroutes = set_up.masquerade == "auto" and packet_filter == "nft"
+        if set_up.announce == "standby" and not reroutes:
+            # These are a limit. Trying them may leak a reference to the device, and the kernel then loads no further module.
             site.vips = [vip for vip in site.vips if (vip.version, vip.backend) != (6, "host")]
         site.start()
         kept = try_every_path(site, is_limit, "at first")

@@ -314,10 +314,17 @@ class Site:
     def start(self) -> None:
         """Start the daemon, and wait until it says that all is in place. No client is used for that."""
         self.cluster.start([HOST])
-        self.cluster.wait_until(self._is_ready, "the daemon serves all VIPs")
+        try:
+            self.cluster.wait_until(self._is_ready, "the daemon serves all VIPs")
+        except TimeoutError as error:
+            error.add_note(f"{self._waited()}\n{self.status()['problems']}\n{run_command(['dmesg'])[-1000:]}")
+            raise
+
+    def _waited(self) -> dict:
+        return self.cluster.post(HOST, "/v1/wait", {"until": "balanced", "source": "files"})
 
     def _is_ready(self) -> bool:
-        if not self.cluster.post(HOST, "/v1/wait", {"until": "balanced", "source": "files"})["over"]:
+        if not self._waited()["over"]:
             return False
         if not all(address["holder"] for address in self.status()["floating"]):
             return False
@@ -366,6 +373,10 @@ class Site:
         end.setblocking(False)
         if protocol == "sctp":  # otherwise it would list all addresses of its machine, which the server may not reach
             source = source or (address_of(CLIENTS[client], version), 0)
+        if protocol == "tcp":
+            # connect() may reuse a port for another target. A VIP and a port of the host share their backend, and one of the
+            # two connections would then hang without nftables' masquerading (docs/doctor.md, "The source of replies").
+            source = source or (_ANY[version], 0)
         if source:
             end.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
             end.bind(source)
