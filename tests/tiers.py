@@ -22,7 +22,7 @@ QUICK_LOOPS = (
     "controller/events/test_change_events.", "controller/claims/test_claim_reader.", "controller/test_event_log.",
     "controller/kernel/test_host_follower.", "controller/claims/test_publisher.", "controller/claims/test_sources.",
     "controller/status/test_status_reader.", "health/test_checks.", "health/test_monitor.", "sources/test_base.",
-    "sources/mesos/test_mesos_servers.", "sources/test_push", "dns_server/",
+    "sources/mesos/test_mesos_servers.", "sources/test_push", "dns_server/", "controller/events/test_story.",
 )  # fmt: skip
 """Files whose tests with the mark ``trio`` hardly wait, and so count as quick."""
 
