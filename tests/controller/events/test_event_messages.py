@@ -77,6 +77,8 @@ def test_events_of_other_membership_notifications(notification: Notification, to
         (replace(ONE, name="web2"), "web2 has changed its name"),
         (replace(ONE, name="web2", addresses=("10.0.0.9",)), "web2 has changed its name and addresses"),
         (replace(ONE, version=2), "web1 has changed"),
+        (replace(ONE, epoch=2, endpoint=Endpoint("10.0.0.1", 1)), "web1 has restarted its daemon"),
+        (replace(ONE, epoch=2, endpoint=TWO.endpoint), "web1 has moved from 10.0.0.1:1 to 10.0.0.2:1"),
     ],
 )
 def test_the_event_of_an_updated_member_says_what_has_changed(after: Record, text: str) -> None:

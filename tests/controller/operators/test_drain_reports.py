@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from pyminuteman._util.packing import packb
@@ -58,3 +60,11 @@ def test_a_register_has_the_reports_of_a_full_node_and_a_bad_line_costs_no_other
     key, value = report_key(SILENT), report(DRAIN, connected=True)
     registers = {overflow_key(BUSY): b"\xff\n" + pack_overflow({key: value}), overflow_key(DONE): True}
     assert read_overflow(registers) == {key: {BUSY: value}}
+
+
+def test_the_cut_connections_of_all_nodes_are_added_up_and_a_bad_count_is_left_out() -> None:
+    cut = replace(DRAIN, cuts=True)
+    reports = {BUSY: report(cut, connected=False, cut=3), DONE: report(cut, connected=False, cut=4)}
+    for bad in ("many", -1, True):
+        reports[SILENT] = packb([cut.at, False, True, bad])
+        assert progress(cut, reports, reports) == DrainProgress(cut, cut=7)

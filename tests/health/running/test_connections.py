@@ -21,7 +21,7 @@ import pytest
 import trio
 
 from pyminuteman.health._native import ffi, lib
-from pyminuteman.health.checks import TCPCheck
+from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Monitor, Target, open_monitor
 from pyminuteman.health.results import Result
@@ -231,7 +231,7 @@ async def test_a_silent_backend_times_out_and_nothing_is_left_afterwards() -> No
 
 STALLING = """
 import os, signal, sys, trio
-from pyminuteman.health.checks import TCPCheck
+from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target, open_monitor
 
@@ -274,6 +274,15 @@ async def test_without_a_descriptor_checks_are_void_and_go_on_afterwards(has_thr
             assert health.reason == "the check could not be made: OSError: [Errno 24] Too many open files"
             await until_async(lambda: monitor.health("web").confirmed and len(monitor._connections))
             assert (monitor.health("web").healthy, monitor.metrics()["failed_total"]) == (True, 0)
+
+
+async def test_checks_in_c_keep_all_descriptors_until_python_needs_some() -> None:
+    with closed_port() as closed:
+        async with open_monitor() as monitor:
+            monitor.watch({"one": syn(closed), "two": syn(closed)})
+            assert monitor._connections.descriptors == monitor._budget
+            monitor.watch({"one": syn(closed), "two": Target(HTTPCheck(address=closed[0], port=closed[1]), OFTEN)})
+            assert monitor._connections.descriptors == monitor._budget - 2
 
 
 def descriptors_of_a_child() -> list[str]:

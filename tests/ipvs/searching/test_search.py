@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.ipvs import DrainPolicy, IPVSTable, Scope
+from pyminuteman.ipvs import DrainPolicy, ForwardingMethod, IPVSTable, Scope
 from pyminuteman.ipvs.connections import parse_connections
 from pyminuteman.ipvs.searching.tracked import Tracked
 from pyminuteman.ipvs.statistics import Connections
@@ -166,3 +166,18 @@ def test_the_list_decides_on_an_inactive_connection_that_conntrack_lacks(state, 
     host = BusyHost(answer(inactive=10, ended=9), others=20_000, drain=DrainPolicy(60))
     host.connections.append(line(1, state))
     assert [host.converge(STAYS) for _ in range(3)][-1] == weights
+
+
+@pytest.mark.parametrize(
+    ("forward", "is_lost", "is_awaited"),
+    [
+        (ForwardingMethod.MASQUERADE, True, False),
+        (ForwardingMethod.MASQUERADE, False, True),
+        (ForwardingMethod.ROUTE, True, True),
+    ],
+)
+def test_a_drain_does_not_wait_for_a_lost_connection_unless_it_is_routed(forward, is_lost, is_awaited):
+    host, drained = BusyHost(answer("ESTABLISHED", active=1)), replace(LEAVES, weight=0, forward=forward)
+    host.converge(STAYS, drained)
+    statistics = host.table.statistics_for_drains(is_lost=lambda _: is_lost)
+    assert bool(statistics[WEB.key].destinations[drained].connections.active) == is_awaited

@@ -51,6 +51,14 @@ def test_each_adjustment_takes_effect_and_is_undone_by_itself(kind: str, vip: VI
     assert not table.takes_connections(WEB, BackendKey("10.0.0.3", 80))
 
 
+def test_a_host_that_is_drained_and_cut_at_once_goes_out_and_returns() -> None:
+    table, host = table_of(VIP(WEB, (A, B))), frozenset({B.agent})
+    table.adjust(Adjustments(drained_agents=host, cut_agents=host))
+    assert weights(table) == {A.address: 1}
+    table.adjust(Adjustments())
+    assert weights(table) == {A.address: 1, B.address: 1}
+
+
 def test_a_container_is_reached_directly_only_while_its_host_has_our_address() -> None:
     table = table_of(VIP(WEB, (replace(A, local=BackendKey("172.17.0.2", 80)),)))
     for own, address in (({A.agent}, "172.17.0.2"), ({B.agent}, A.address)):
