@@ -85,7 +85,7 @@ def restart(cluster: DaemonCluster, engine: Dockerd, containers: int, network: s
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda number: _start(engine, number, network), range(containers)))
     cluster.start(range(2))
-    wait_for(f"{LABELS['minuteman.vip']}, with {containers} backend", 0, 1)
+    wait_for(f", with {containers} backend", 0, 1)
     (before, _), lists = _writes(cluster), _lists(cluster)
     load = Load(cluster.netns(1), RATE)
     engine.end()
