@@ -42,7 +42,7 @@ class Pool:
         site.claim(version, self.port, BOTH, f'{ROUND_ROBIN}\nforward = "{forward}"\n{more}')
         # All backends of a new VIP are in use until their checks have results.
         until(lambda: len(site.rows(self.port)) == len(BOTH), site.log)
-        until(lambda: all(self.shown(node)["last_check"] for node in BOTH), site.log)
+        until(lambda: all(self.shown(node).get("last_check") for node in BOTH), site.log)
         until(lambda: self.keeps(*running, seconds=1.5), site.log)
         self.wait_until_served_by(*running)
 
@@ -81,8 +81,10 @@ class Pool:
             yield {connection.recv(99).decode(): connection for connection in opened}
 
     def shown(self, node: int) -> dict:
+        """Empty if the API does not list it yet. The answer is cached for a moment, so it may lag behind the kernel."""
         rows = [row for vip in self.site.cluster.ask(HOST, "/v1/backends")["vips"] for row in vip["backends"]]
-        return next(row for row in rows if (row["address"], row["port"]) == (self.site.address(node, self.version), self.port))
+        place = self.site.address(node, self.version), self.port
+        return next((row for row in rows if (row["address"], row["port"]) == place), {})
 
 
 def answer_on(connection: socket.socket) -> str:
