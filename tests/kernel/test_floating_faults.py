@@ -87,6 +87,12 @@ def has_only_failing_backends(lan: Lan, node: int) -> bool:
     return any(problem["kind"] == "failed_open" for problem in lan.status(node)["problems"])
 
 
+def has_heard_all_backends(lan: Lan, node: int) -> bool:
+    rows = [row for vip in lan.cluster.ask(node, "/v1/backends")["vips"] for row in vip["backends"]]
+    passed = {row["address"] for row in rows if row["last_check"] and row["last_check"]["passed"] and row["last_check"]["at"]}
+    return passed >= set(lan.backends)
+
+
 def has_route(lan: Lan, node: int) -> bool:
     return bool(lan.run(node, f"ip route show table local type local {lan.floating} dev minuteman"))
 
@@ -403,6 +409,10 @@ def test_a_node_that_answers_without_holding_is_named_with_the_fix(lan: Lan, hol
 @also_with_route
 def test_outside_clients_get_past_a_dead_backend_and_stay_if_all_die(lan: Lan, holder: int) -> None:
     first, second = lan.backends
+    balanced = {"until": "balanced", "source": "files"}
+    lan.until(lambda: lan.cluster.post(holder, "/v1/wait", balanced)["over"], "the rules of the second chance are written")
+    if lan.is_routed:  # a server that stops before its first check may be one that listens only on the VIP, and stays in use
+        lan.until(lambda: all(has_heard_all_backends(lan, node) for node in lan.nodes), "all nodes have checked the servers")
     with lan.staying(holder):
         try:
             lan.greeters[first].close()
