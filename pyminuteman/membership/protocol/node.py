@@ -299,7 +299,10 @@ class MembershipNode:
         if self._has_joined or abs(step) <= self._config.clock_skew_max_seconds:
             return []
         # Our epoch came from the wrong clock. If it is ahead, every member ignores us; none has accepted it yet.
-        return self._begin_anew(int(now + wall_offset), self.me.endpoint, now)
+        epoch = int(now + wall_offset)
+        if epoch == self.me.epoch:  # a rejoin has taken it already, and an epoch begins only once
+            return []
+        return self._begin_anew(epoch, self.me.endpoint, now)
 
     def rejoin(self, known_epoch: int, now: float) -> list[Effect]:
         """Internal. Take an epoch as a restart would, above ours and above the latest that the others know."""

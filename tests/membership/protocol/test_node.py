@@ -873,6 +873,14 @@ def test_a_node_that_has_not_joined_takes_its_epoch_from_the_corrected_clock(ste
     assert node.me.epoch == int(START + WALL_OFFSET + step)
 
 
+def test_a_corrected_clock_does_not_take_the_current_epoch_again() -> None:
+    node = Setting().node
+    corrected = int(START + WALL_OFFSET + DAYS)
+    node.rejoin(corrected - 1, START)
+    assert node.set_wall_offset(WALL_OFFSET + DAYS, START) == []
+    assert node.me.epoch == corrected
+
+
 def test_a_member_follows_its_clock_forwards_only_and_keeps_its_epoch() -> None:
     setting = Setting(1)
     assert setting.node.set_wall_offset(WALL_OFFSET - DAYS, START) == []
