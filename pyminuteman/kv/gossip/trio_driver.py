@@ -246,6 +246,8 @@ class GossipStore:
                 replica.notice(node, member.record.epoch, presence_of(member.status), now)
             replica.neighbours([peer.id for peer in membership.active_view], now)
             outputs = replica.start(now, entries)
+            if membership.me.epoch != replica.me.epoch:  # it was taken while the database loaded, before we listened
+                outputs = replica.change_epoch(membership.me.epoch)
             task_status.started()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._run_timers)

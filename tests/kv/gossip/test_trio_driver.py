@@ -290,6 +290,29 @@ async def test_a_new_epoch_republishes_all_entries() -> None:
         assert two.get(one.me, "k") == b"1", "two has not been told of that life, so what was said before counts for a lease"
 
 
+@in_real_time
+async def test_a_store_starts_in_the_epoch_that_was_taken_while_it_loaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with a_cluster(1) as cluster:
+        load = StoreDatabase.load
+
+        def rejoin() -> None:
+            loop = cluster.memberships[1]._loop
+            loop.perform(loop.node.rejoin(0, trio.current_time()))
+
+        def load_during_a_rejoin(database: StoreDatabase) -> Any:
+            trio.from_thread.run_sync(rejoin)
+            return load(database)
+
+        monkeypatch.setattr(StoreDatabase, "load", load_during_a_rejoin)
+        two = await cluster.add(path=tmp_path / "store.db")
+        await two.put_own("k", b"1")
+        await cluster.everywhere(Entry("k", two.me, b"1"))
+        shown = dict(cluster.stores[0]._replica.owners.shown())
+        assert shown[two.me] == cluster.memberships[1].me.epoch, "the entries of an earlier epoch end after a lease"
+
+
 @on_virtual_clock
 async def test_the_store_forgets_members_that_the_membership_forgets(monkeypatch: pytest.MonkeyPatch) -> None:
     async with a_cluster(2) as cluster:
