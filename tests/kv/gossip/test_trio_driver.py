@@ -296,10 +296,12 @@ async def test_a_store_starts_in_the_epoch_that_was_taken_while_it_loaded(
 ) -> None:
     async with a_cluster(1) as cluster:
         load = StoreDatabase.load
+        taken: list[int] = []
 
         def rejoin() -> None:
             loop = cluster.memberships[1]._loop
             loop.perform(loop.node.rejoin(0, trio.current_time()))
+            taken.append(loop.node.me.epoch)
 
         def load_during_a_rejoin(database: StoreDatabase) -> Any:
             trio.from_thread.run_sync(rejoin)
@@ -310,7 +312,7 @@ async def test_a_store_starts_in_the_epoch_that_was_taken_while_it_loaded(
         await two.put_own("k", b"1")
         await cluster.everywhere(Entry("k", two.me, b"1"))
         shown = dict(cluster.stores[0]._replica.owners.shown())
-        assert shown[two.me] == cluster.memberships[1].me.epoch, "the entries of an earlier epoch end after a lease"
+        assert [shown[two.me]] == taken, "the entries of an earlier epoch end after a lease"
 
 
 @on_virtual_clock
