@@ -40,7 +40,7 @@ def test_fips_mode_is_refused_before_anything_is_written(tmp_path: Path, capsys:
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize(("python", "is_hidden"), [("/home/ann/.pyenv/versions/3.12", True), ("/usr", False)])
+@pytest.mark.parametrize(("python", "is_hidden"), [("/home/user/.pyenv/versions/3.12", True), ("/usr", False)])
 def test_a_failed_start_names_a_python_that_the_service_cannot_see(
     monkeypatch: pytest.MonkeyPatch, python: str, is_hidden: bool
 ) -> None:
