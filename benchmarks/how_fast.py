@@ -13,6 +13,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
+from benchmarks import report as reconcile
 from benchmarks.datapath import report as datapath
 from benchmarks.datapath.plan import DEFAULTS
 from benchmarks.failures import floating_report as floating
@@ -24,6 +25,7 @@ from benchmarks.headline.figures import of_form, repair
 from benchmarks.membership import report as membership
 from benchmarks.scale import report as scale
 from benchmarks.tables import fill, number, table
+from benchmarks.workloads import WORKLOADS
 
 MARKS = ("<!-- figures -->", "<!-- /figures -->")
 
@@ -48,30 +50,25 @@ def rough(value: float) -> str:
     return number(float(f"{value:.2g}"))
 
 
+def table_rows(data: Data) -> Iterator[Row]:
+    estimate = {peer: reconcile.rough(value) for peer, value in reconcile.estimate(data, reconcile.IN_README).items()}
+    question = f"[`IPVSTable`](#): estimated ms to {WORKLOADS[reconcile.IN_README].title}"
+    others = f"plain C {estimate['limit']}, ipvsadm &ge; {estimate['ipvsadm']}, pyroute2 {estimate['pyroute2']}"
+    yield Row(question, estimate["converge"], others, data["machine"]["version"])
+
+
 def traffic_rows(data: Data) -> Iterator[Row]:
-    release = data["machine"]["version"]
     peers = {"direct": "no balancer", "ipvs": "plain IPVS", "haproxy": "HAProxy"}
-    questions = {
-        "request": "[A request](#) on an open connection",
-        "connection": "A new connection with one request",
-        "outbound": "A new connection that uses no VIP",
-    }
-    for load, question in questions.items():
-        cost = {lane: f"{datapath.cost(rounds) / 1000:,.0f}" for lane, rounds in data["samples"][load].items()}
-        others = ", ".join(f"{title} {cost[lane]}" for lane, title in peers.items())
-        yield Row(f"{question}: thousands of instructions", cost[DEFAULTS], others, release)
-    rates = [rate for rate in data["daemon"] if rate != "0"]
-    at = listed([f"{int(rate):,}" for rate in rates])
-    ours = listed([rough(median(data["daemon"][rate]) / 1e6) for rate in rates])
-    question = f"The daemon's own work, at {at} VIP connections a second: millions of instructions a second"
-    yield Row(question, f"{ours}, plus periodic statistics", "included above", release)
+    cost = {lane: f"{datapath.cost(rounds) / 1000:,.0f}" for lane, rounds in data["samples"]["connection"].items()}
+    others = ", ".join(f"{title} {cost[lane]}" for lane, title in peers.items())
+    question = "[A new connection](#) with one request: thousands of instructions"
+    yield Row(question, cost[DEFAULTS], others, data["machine"]["version"])
 
 
 def backend_rows(data: Data) -> Iterator[Row]:
     questions = {
-        "killed": "[One of four backends is killed](#)",
-        "host-dies": "Its whole host dies",
-        "frozen": "It freezes with its port open",
+        "killed": f"[One of four backends is killed](#): failed requests, at {REQUESTS_PER_SECOND} a second",
+        "frozen": "The same if it freezes with its port open",
     }
     for name in failures.IN_README:
         run = data["scenarios"][name]
@@ -79,8 +76,8 @@ def backend_rows(data: Data) -> Iterator[Row]:
         ours = lost["wlc"]
         if lost["rr"] != ours:
             ours += f", or {lost['rr']} with round robin"
-        question = f"{questions[name]}: failed requests, at {REQUESTS_PER_SECOND} a second"
-        yield Row(question, ours, f"HAProxy {lost['haproxy']}, keepalived {lost['keepalived']}", run["balancer"]["version"])
+        others = f"HAProxy {lost['haproxy']}, keepalived {lost['keepalived']}"
+        yield Row(questions[name], ours, others, run["balancer"]["version"])
 
 
 def losses(figures: Data) -> str:
@@ -129,26 +126,17 @@ def membership_rows(data: Data) -> Iterator[Row]:
         f"A live host pauses for {membership.PAUSE_SECONDS:g} s: how often it is declared dead",
         lambda peer: f"{peer.fatal_pauses} of {peer.pauses}",
     )
-    yield row(
-        f"The network loses {100 * membership.LOSS_SHARE:g} % of its packets: false reports of a death",
-        lambda peer: str(peer.downs_in_loss),
-    )
-    yield row("An idle member: packets sent a second", lambda peer: number(peer.packets_per_second))
 
 
 def idle_rows(data: Data) -> Iterator[Row]:
     runs = scale.for_readme(data)
     sizes = listed([f"{size:,}" for size in scale.IN_README])
-    questions = {
-        "processor_percent": f"[An idle balancer](#) that checks {sizes} backends: % of a core",
-        "resident_mb": "The same: MB of memory",
-    }
-    for key, question in questions.items():
-        ours, haproxy, keepalived = (
-            listed([rough(runs[lane, size][key]) for size in scale.IN_README])
-            for lane in ("minuteman", "haproxy", "keepalived")
-        )
-        yield Row(question, ours, f"HAProxy {haproxy}, keepalived {keepalived}", data["machine"]["version"])
+    ours, haproxy, keepalived = (
+        listed([rough(runs[lane, size]["resident_mb"]) for size in scale.IN_README])
+        for lane in ("minuteman", "haproxy", "keepalived")
+    )
+    question = f"[An idle balancer](#) with {sizes} backends: MB of memory"
+    yield Row(question, ours, f"HAProxy {haproxy}, keepalived {keepalived}", data["machine"]["version"])
 
 
 class Source(NamedTuple):
@@ -159,6 +147,7 @@ class Source(NamedTuple):
 
 
 SOURCES = {
+    "`IPVSTable`": Source(reconcile.RESULTS, reconcile.readme_doubts, table_rows),
     "instructions": Source(datapath.RESULTS, datapath.readme_doubts, traffic_rows),
     "failing backends": Source(failures.RESULTS, failures.readme_doubts, backend_rows),
     "floating address": Source(floating.RESULTS, floating.readme_doubts, floating_rows),

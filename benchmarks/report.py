@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: printed, or written to ``results/reconcile.md`` and the project's README with ``--save``.
+"""The figures of a run as markdown: printed, or written to ``results/reconcile.md`` with ``--save``.
 
 Reads ``results/reconcile.json``, so that the words can change without measuring again.
 """
@@ -14,12 +14,11 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))  # an uninstalled tree will do
 
-from benchmarks.front_page import README, publish  # noqa: E402
 from benchmarks.tables import number, table, write_page  # noqa: E402
 from benchmarks.workloads import WORKLOADS  # noqa: E402
 
-MARKS = ("<!-- reconcile figures -->", "<!-- /reconcile figures -->")
-IN_README = ("W2", "W2s", "W5")
+RESULTS = HERE / "results" / "reconcile.json"
+IN_README = "W2"
 NAMES = {
     "limit": "the limit (C)",
     "apply": "apply(plan)",
@@ -229,36 +228,21 @@ def markdown(data: dict[str, Any]) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def short(data: dict[str, Any]) -> str:
-    """What the project's own README shows: a few rows of the estimate."""
-    rows = []
-    for name in IN_README:
-        found, workload = estimate(data, name), WORKLOADS[name]
-        way = WHOLE[workload.kind]
-        title = f"{workload.title}, with kept tuples and `audit=False`" if way == "memory" else workload.title
-        cells = [rough(found[way]), rough(found["limit"]), f"&ge; {rough(found['ipvsadm'])}"]
-        rows.append([title, *cells, rough(found["gnlpy"]), rough(found["pyroute2"])])
-    return table(["milliseconds to", "`IPVSTable`", "plain C", "ipvsadm", "gnlpy", "pyroute2"], rows) + "\n"
-
-
 def readme_doubts(data: dict[str, Any]) -> list[str]:
     """Why the README may not show this run."""
-    return [f"There is no estimate for {name}." for name in IN_README if name not in estimated(data)]
+    return [] if IN_README in estimated(data) else [f"There is no estimate for {IN_README}."]
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Write the figures of the last run as markdown.")
-    parser.add_argument(
-        "--save", action="store_true", help="write results/reconcile.md and the README's table instead of printing"
-    )
+    parser.add_argument("--save", action="store_true", help="write results/reconcile.md instead of printing")
     options = parser.parse_args()
-    data = json.loads((HERE / "results" / "reconcile.json").read_text())
+    data = json.loads(RESULTS.read_text())
     text = markdown(data)
     if not options.save:
         print(text)
         return 0
-    write_page(HERE / "results" / "reconcile.md", "Loading, changing and reading IPVS tables", "make bench", text)
-    publish(README, MARKS, lambda: short(data), readme_doubts(data))
+    write_page(RESULTS.with_suffix(".md"), "Loading, changing and reading IPVS tables", "make bench", text)
     return 0
 
 

@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: on stdout, in results/cycle.md, and in the project's README.
+"""The figures of a run as markdown: on stdout and in results/cycle.md.
 
 ``python -m benchmarks.cycle.report --save`` writes them again from ``results/cycle.json``.
 """
@@ -15,13 +15,11 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))  # an uninstalled tree will do
 
-from benchmarks.cycle.plan import BASELINE, COMPARED, FULL, LARGEST, SMALL, USUAL  # noqa: E402
-from benchmarks.front_page import README, other_work, publish  # noqa: E402
+from benchmarks.cycle.plan import BASELINE  # noqa: E402
 from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "cycle.json"
-MARKS = ("<!-- cycle figures -->", "<!-- /cycle figures -->")
 NAMES = {"node": "node", "table": "`IPVSTable`", "haproxy": "HAProxy", "keepalived": "keepalived"}
 
 # The title of each row, by lane and figure.
@@ -58,15 +56,6 @@ DAEMON = {
     ("requests", "load_wait"): "longest wait of an API request during the first push",
     ("requests", "change_wait"): "longest wait of an API request during a push with one change",
 }
-IN_README = (
-    (f"ms to start a process with {SMALL:,} backends", "load_whole_ms", SMALL),
-    (f"ms to start it with {USUAL:,}", "load_whole_ms", USUAL),
-    (f"ms to start it with {LARGEST:,}, without checks", "load_whole_ms", LARGEST),
-    (f"ms to load {USUAL:,} backends, after the imports", "load_ms", USUAL),
-    (f"ms to restart with {USUAL:,}, after the imports", "restart_ms", USUAL),
-    (f"ms to replace one of {USUAL:,}, with all objects built anew", "change_ms", USUAL),
-    (f"kB of memory for each of {USUAL:,}", "backend_kb", USUAL),
-)
 
 Data = Mapping[str, Any]
 
@@ -151,30 +140,8 @@ def markdown(data: Data) -> str:
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def short(data: Data) -> str:
-    """What the project's README shows."""
-    rows = []
-    for title, figure, size in IN_README:
-        rows.append([title, *(cell(data, lane, figure, size) for lane in COMPARED)])
-    return (
-        "A node also sets the host up, checks its backends and shares them, so it needs much longer than `IPVSTable`. "
-        f"These are [measured times](benchmarks/cycle/results/cycle.md)\nof release {data['machine']['version']}, "
-        "with IPVS in a guest kernel. A dash means not measured.\n\n"
-        f"{table(['Less is better', '`open_node`', *(NAMES[lane] for lane in COMPARED[1:])], rows)}\n"
-    )
-
-
-def readme_doubts(data: Data) -> list[str]:
-    """Why the README may not show this run."""
-    found = other_work(data["load_before"]) + errors(data)
-    if {(run["lane"], run["size"]) for run in data["runs"]} != {(case.lane, case.size) for case in FULL}:
-        found.append("It is not a full run.")
-    return found
-
-
-def save(data: Data, results: Path = RESULTS, readme: Path = README) -> None:
+def save(data: Data, results: Path = RESULTS) -> None:
     write_page(results.with_suffix(".md"), "The first load, a restart and one change", "make bench-cycle", markdown(data))
-    publish(readme, MARKS, lambda: short(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 """How long a first load, a restart and one change take, for a node and IPVSTable, beside HAProxy and keepalived.
 
-README.md describes the method. The benchmark needs root. A full run of this checkout also writes ``results/cycle.*``, and a
-table in the project's README.
+README.md describes the method. The benchmark needs root. A full run of this checkout also writes ``results/cycle.*``.
 """
 
 from __future__ import annotations

@@ -106,10 +106,7 @@ def markdown(data: Mapping[str, Any]) -> str:
 def readme_doubts(data: Mapping[str, Any]) -> list[str]:
     """Why the README may not show this run. A run in which a request failed has no results at all."""
     measured = data.get("samples", {}).get("connection", {})
-    found = [f"The lane `{lane}` has fewer than {ROUNDS} rounds." for lane in LANES if len(measured.get(lane, ())) < ROUNDS]
-    if "daemon" not in data:
-        found.append("The daemon's own cost was not measured.")
-    return found
+    return [f"The lane `{lane}` has fewer than {ROUNDS} rounds." for lane in LANES if len(measured.get(lane, ())) < ROUNDS]
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:

@@ -21,7 +21,7 @@ from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "failures.json"
-IN_README = ("killed", "host-dies", "frozen")
+IN_README = ("killed", "frozen")
 _LATE_SECONDS = 0.5  # half of what makes a request slow
 
 Row = Mapping[str, Any]

@@ -26,7 +26,6 @@ RESULTS = HERE / "results" / "membership.json"
 NEVER = float("inf")
 NAMES = {"minuteman": "pyminuteman", "serf": "serf", "memberlist": "memberlist, tuned"}
 STAGES = ("suspected", "down")
-LOSS_SHARE = 0.1
 PAUSE_SECONDS = 1.0  # the shortest of the measured pauses that pyminuteman takes for a death
 
 
@@ -212,8 +211,6 @@ class Summary(NamedTuple):
 
     suspected_seconds: float
     down_seconds: float
-    packets_per_second: float
-    downs_in_loss: int
     fatal_pauses: int
     pauses: int
 
@@ -221,12 +218,10 @@ class Summary(NamedTuple):
 def summary(found: dict[str, Any]) -> Summary | None:
     """None if a figure was not measured."""
     suspected, down = (figures.detection(found, stage).last for stage in STAGES)
-    packets = figures.at_rest(found, "sent_packets_per_second")
-    losses = figures.lossy(found, LOSS_SHARE)
     pauses = figures.frozen(found, PAUSE_SECONDS)
-    if not (suspected and down and packets and losses and pauses):
+    if not (suspected and down and pauses):
         return None
-    return Summary(suspected.median, down.median, packets[0], figures.alarms(losses).downs, marked_down(pauses), len(pauses))
+    return Summary(suspected.median, down.median, marked_down(pauses), len(pauses))
 
 
 def release(data: dict[str, Any]) -> str:

@@ -12,7 +12,6 @@ import pytest
 from benchmarks.cycle import report, run
 from benchmarks.cycle.plan import FULL, LANES, QUICK
 from benchmarks.cycle.stage import verify
-from benchmarks.front_page import README
 from benchmarks.machine import machine
 from benchmarks.scale.plan import table_of
 from pyminuteman import Destination, IPVSTable, Scope, Service
@@ -73,31 +72,18 @@ def test_the_memory_of_a_backend_leaves_out_that_of_the_program() -> None:
 def test_a_peer_that_has_not_started_shows_the_limit() -> None:
     data = full_run()
     data["runs"][-1]["figures"] = {"load_whole_ms": [math.inf]}
-    assert "| 100,000 | over 30,000 |" in report.short(data)
+    assert "| 10,000 | over 30,000 |" in report.markdown(data)
 
 
-@pytest.mark.parametrize(
-    ("spoil", "is_published"),
-    [
-        (lambda _: None, True),
-        (lambda data: data.update(load_before=1.5), False),
-        (lambda data: data["runs"].pop(), False),
-        (lambda data: data["runs"][0].update(figures={}, error="TimeoutError: it has not started"), False),
-    ],
-    ids=["sound", "busy", "incomplete", "failed"],
-)
-def test_only_a_sound_run_reaches_the_readme(spoil, is_published: bool, tmp_path) -> None:
-    data, readme = full_run(), tmp_path / "README.md"
-    readme.write_text("\n".join(report.MARKS))
-    spoil(data)
-    report.save(data, tmp_path / "cycle.json", readme)
-    assert ("`open_node`" in readme.read_text()) == is_published
-    assert (tmp_path / "cycle.md").read_text().endswith(report.markdown(data))
+def test_the_page_names_a_case_that_failed(tmp_path) -> None:
+    data = full_run()
+    data["runs"][0].update(figures={}, error="TimeoutError: it has not started")
+    report.save(data, tmp_path / "cycle.json")
+    assert "`node` with 10 backends failed. TimeoutError" in (tmp_path / "cycle.md").read_text()
 
 
 @pytest.mark.skipif(not report.RESULTS.exists(), reason="no run is saved; `make bench-cycle` saves one")
 def test_the_pages_show_the_saved_run() -> None:
     saved = json.loads(report.RESULTS.read_text())
     assert report.RESULTS.with_suffix(".md").read_text().endswith(report.markdown(saved))
-    assert report.readme_doubts(saved) == []
-    assert report.short(saved) in README.read_text()
+    assert report.errors(saved) == []

@@ -7,6 +7,7 @@ import pytest
 from benchmarks import how_fast
 
 FLAWS = {
+    "`IPVSTable`": lambda data: data.pop("native"),
     "instructions": lambda data: data["samples"]["connection"].pop("ipvs"),
     "failing backends": lambda data: data["scenarios"]["frozen"]["lanes"]["haproxy"].update(stopped_serving=True),
     "floating address": lambda data: data["scenarios"]["holder-dies"]["lanes"]["tuned"].update(stopped_serving=True),

@@ -61,7 +61,7 @@ def made_up_run() -> dict[str, Any]:
 
 def test_the_readme_shows_suspicions_only_where_programs_are_told_of_them() -> None:
     rows = list(how_fast.membership_rows(made_up_run()))
-    assert [row.ours for row in rows] == ["0.9; suspected after 0.2", "1 of 2", "1", "10"]
+    assert [row.ours for row in rows] == ["0.9; suspected after 0.2", "1 of 2"]
     assert rows[0].others == "serf 0.9, tuned memberlist 0.9"
     assert rows[0].release == "1.0"
 

@@ -29,6 +29,11 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+def releases() -> list[str]:
+    """Those of the changelog, newest first."""
+    return re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_link_targets_exist(page: Path) -> None:
     for link in _LINK.findall(prose(page)):
@@ -73,13 +78,24 @@ def test_the_code_of_the_guide_fits_the_column_of_the_site() -> None:
 
 
 def test_the_limits_stay_short() -> None:
-    assert len((ROOT / "docs/limits.md").read_text().split()) <= 800, "put a smaller limit on its feature's page"
+    limits, _, platforms = (ROOT / "docs/limits.md").read_text().partition("## Where it has been run")
+    assert len(limits.split()) <= 800, "put a smaller limit on its feature's page"
+    assert len(platforms.split()) <= 200
 
 
-def test_the_pages_for_users_leave_earlier_releases_to_the_changelog() -> None:
-    _this, _previous, *earlier = re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())
+def test_the_readme_stays_short() -> None:
+    assert len((ROOT / "README.md").read_text().split()) <= 1500, "move something to the manual or the benchmarks' pages"
+
+
+def test_the_changelog_keeps_two_releases() -> None:
+    assert len(releases()) == 2, "move what still holds of the oldest to its page, and leave the rest to git"
+
+
+def test_the_pages_for_users_name_no_release_before_those_of_the_changelog() -> None:
+    major, minor, _patch = releases()[-1].split(".")
+    earlier = {f"{major}.{number}.0" for number in range(1, int(minor))}
     for page in INDEX.parent.rglob("*.md"):
-        if page.parent.name == "internals":  # a format says which releases read it
+        if page.parent.name == "internals":  # a format says which releases wrote it
             continue
         named = re.findall(r"\d+(?:\.\d+)+", prose(page))
         assert set(named).isdisjoint(earlier), page
@@ -99,7 +115,7 @@ def test_pages_name_the_packages_of_this_version() -> None:
 
 
 def test_the_changelog_begins_with_this_version() -> None:
-    assert re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())[0] == __version__
+    assert releases()[0] == __version__
 
 
 def test_every_earlier_release_has_its_date() -> None:
