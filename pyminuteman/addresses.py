@@ -66,7 +66,7 @@ def canonical_address(address: Address) -> str:
 
 
 def address_family(address: str) -> int:
-    """Internal. :data:`IPV4` or :data:`IPV6`, for an address that is known to be valid. It is far cheaper than parsing."""
+    """:data:`IPV4` or :data:`IPV6`, for an address that is known to be valid. It is far cheaper than parsing."""
     return IPV6 if ":" in address else IPV4
 
 

@@ -89,9 +89,9 @@ def _events(application: Application, path: Path, since: int | None, wait: float
                 for event in client.events(since, life=life):
                     since = event.get("id", since)
                     if event["kind"] == "hello":
-                        if life and life != event.get("life"):
+                        if life and life != event["life"]:
                             err("the daemon has restarted: its events are counted from 1 again")
-                        life = str(event.get("life", ""))
+                        life = event["life"]
                         continue
                     received = True
                     yield event

@@ -59,7 +59,7 @@ class EtcdAnswerInvalid(EtcdError):
 
 
 class GatewayUnusable(EtcdAnswerInvalid):
-    """Internal. This member's JSON gateway is off, or refuses our certificate. Nothing was changed, and another may work."""
+    """This member's JSON gateway is off, or refuses our certificate. Nothing was changed, and another may work."""
 
 
 class EtcdTooLarge(EtcdError):

@@ -109,7 +109,7 @@ class Record:
         accused: Nodes that it dropped as failed, sorted by id, each with the version known then. A later version refutes it.
         keys: Ids of the keys it holds. It seals with the first.
         protocol: Lowest and highest protocol version that it speaks.
-        release: The version of pyminuteman that it runs, such as ``0.2.0``. None if it does not say, as before 0.2.0.
+        release: The version of pyminuteman that it runs, such as ``1.2.3``. None if that is not known.
     """
 
     id: NodeId
@@ -273,7 +273,7 @@ def _tag(key: str, value: str) -> tuple[str, str]:
 
 
 def _release(value: object) -> str | None:
-    # Older nodes accept the record without reading this field. If we rejected it, our tables would never agree with theirs.
+    # Other nodes accept the record whatever this field holds. If we rejected it, our tables would never agree with theirs.
     return value if isinstance(value, str) and _RELEASE.fullmatch(value) else None
 
 

@@ -80,8 +80,8 @@ class FileReading:
         problems: Skipped or suspicious items.
         wrong: Keys of the invalid VIPs; None stands for one that cannot be identified.
         lacks_files: Whether a check's program or CA file is missing, so that the same text may be valid later.
-        named: Internal. The backends with host names, which ``vips`` lack.
-        warnings: Internal. What is valid, but hardly ever meant.
+        named: The backends with host names, which ``vips`` lack.
+        warnings: What is valid, but hardly ever meant.
     """
 
     vips: tuple[VIP, ...]
@@ -236,7 +236,7 @@ class FileSource:
         self._last_directory: tuple[int, ...] = ()
         self._requests = _Requests()
         self.name_context = NameContext(str(self.path))
-        """Internal. A node puts its own addresses and its saved ones here."""
+        """A node puts its own addresses and its saved ones here."""
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
         return feeding(self._run)
@@ -486,13 +486,13 @@ def _named(contents: Mapping[str, _Content]) -> dict[VIPKey, NamesOfVIP]:
 
 
 def paths_read(source: FileSource) -> list[str]:
-    """Internal. The files that a source has read, after their directory if it lists one."""
+    """The files that a source has read, after their directory if it lists one."""
     files = [path for path, content in source._contents.items() if content.digest or content.vips]  # noqa: SLF001
     return list(dict.fromkeys([str(source.path), *files]))
 
 
 async def read_again(source: FileSource) -> bool:
-    """Internal. Make an open source read its files now, and return whether they have changed. The caller sets the deadline."""
+    """Make an open source read its files now, and return whether they have changed. The caller sets the deadline."""
 
     def meaning() -> object:
         contents = source._contents.items()  # noqa: SLF001 - of this module

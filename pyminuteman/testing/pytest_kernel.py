@@ -28,7 +28,6 @@ from typing import Any
 import pytest
 
 from pyminuteman.testing import kernel_guest, qemu_guest
-from pyminuteman.testing.network_namespace import fresh_network_namespace as fresh_network_namespace
 from pyminuteman.testing.network_namespace import why_no_host_ipvs
 from pyminuteman.testing.pytest_kernel_conversation import PLAN, Carrier, Conversation, HostProcess, in_guest
 from pyminuteman.testing.pytest_kernel_inner import InnerRun

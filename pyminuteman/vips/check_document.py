@@ -172,7 +172,7 @@ def _masked(value: bytes | str | tuple[tuple[str, str], ...]) -> object:
         return {name: HIDDEN for name, _ in value}
     if isinstance(value, bytes):
         return HIDDEN
-    # A path has no login. Nodes of all releases store and compare this text, so it must not change.
+    # A path has no login. Stored claims have this text and nodes compare it, so it must not change.
     path, mark, _ = value.partition("?")
     return f"{path}?{HIDDEN}" if mark else path
 

@@ -68,7 +68,7 @@ def running(tmp_path: Path) -> Iterator[Running]:
     seen = observation()
     runners = (replace(seen.runners[0], name="pushed"),)
     found = Running(tmp_path / "api.sock", events=["first", "second"])
-    found.double.seen = replace(seen, software="pyminuteman 0.9.0", runners=runners)  # as set_vips needs them
+    found.double.seen = replace(seen, runners=runners)  # as set_vips needs them
     yield found
     found.end()
     gc.collect()  # or the warnings could fail a later test

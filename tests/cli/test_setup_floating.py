@@ -41,7 +41,6 @@ def test_the_hosts_own_address_is_told_from_keepaliveds(present, address, is_own
 
 
 def test_only_a_cluster_with_floating_addresses_has_them_in_its_token():
-    """Earlier releases refuse a token with a key that they do not know."""
     assert shared_settings(configured(floating=[], guard=False)) == {}
     token = Token(TOKEN.keys, TOKEN.contacts, shared_settings(configured(floating=list(FLOATING))), has_docker=False)
     assert read_token(token.text).settings == {"host.floating": list(FLOATING)}

@@ -294,7 +294,7 @@ def beats_of(detector: InPython | InC, links: int, round_ms: int) -> list[tuple[
         (MembershipConfig(), 4, 700, 0.4, 400),
         (replace(MembershipConfig(), down_after_seconds=5), 7, 700, 0.7, 700),
         (MembershipConfig(active_view_size=12), 12, 700, 0.7, 700),
-        pytest.param(MembershipConfig(), 7, 0, 0.2, 0, id="neighbours of an earlier release"),
+        pytest.param(MembershipConfig(), 7, 0, 0.2, 0, id="neighbours that state no round"),
         (MembershipConfig(heartbeat_interval_seconds=0.2), 7, 700, 0.2, 0),
         (MembershipConfig(heartbeat_interval_seconds=0.05), 7, 700, 0.05, 0),
         (MembershipConfig.wan(), 7, 700, 0.5, 0),

@@ -104,13 +104,13 @@ def decode(body: bytes) -> Record:
     return Record.decode(EncodedRecord(node_id(1), 9, 2, body))
 
 
-def test_a_record_of_an_older_node_has_no_release() -> None:
+def test_a_record_of_nine_fields_has_no_release() -> None:
     assert len(FIELDS) == 9
     assert decode(msgpack.packb(FIELDS)).release is None
 
 
 @pytest.mark.parametrize("release", ["0.2.0", "1!2.0rc1.dev3+g12ab-x_y", "1" * 64])
-def test_the_release_follows_the_fields_that_older_nodes_read(release: str) -> None:
+def test_the_release_is_the_tenth_field(release: str) -> None:
     body = replace(decode(msgpack.packb(FIELDS)), release=release).encode().body
     assert msgpack.unpackb(body) == [*FIELDS, release]
     assert decode(body).release == release

@@ -50,7 +50,7 @@ def test_a_name_is_the_same_in_either_unicode_form(name: str, label: str, form: 
 
 
 def test_a_name_from_another_node_is_hashed_as_it_was_claimed() -> None:
-    """Nodes of earlier versions do so, and all must give it one address."""
+    """A stored claim may have the decomposed form, and must keep its address."""
     assert dns_name(VIPName(normalize("NFD", "café"), "shop")) == "cafe.shop"
 
 

@@ -138,7 +138,7 @@ class PageCluster:
             )
             share = backends // vips + (i < backends % vips)
             made.append({
-                "vip": f"tcp://198.18.{i // 250}.{i % 250 + 1}:{80 if i else 443}", "name": name,
+                "vip": f"tcp://198.18.{i // 250}.{i % 250 + 1}:{80 if i else 443}", "name": name, "host_ports": [],
                 "addresses": [f"198.18.{i // 250}.{i % 250 + 1}"], "port": 80 if i else 443, "protocol": "tcp",
                 "scheduler": "wlc", "principal": "", "sources": ["web"],
                 "claimed_by": [self.names[self.ids[0]]], "failed_open": [], "title": HOSTILE[2] if self.hostile else "",

@@ -70,10 +70,10 @@ async def test_checks_of_one_kind_are_compared_setting_by_setting() -> None:
         assert texts("conflict", await seen_by(three)) == []
 
 
-def test_an_older_node_that_gives_only_the_kind_of_a_check_causes_no_conflict() -> None:
-    newer = Claim(vip(WEB), node="a", check_kind="http", check_text='{"kind": "http", "path": "/up"}')
-    older = Claim(vip(WEB), node="b", check_kind="http")
-    assert (join([newer, older])[1], older.shown_check) == ((), "http")
+def test_a_claim_that_gives_only_the_kind_of_a_check_causes_no_conflict() -> None:
+    whole = Claim(vip(WEB), node="a", check_kind="http", check_text='{"kind": "http", "path": "/up"}')
+    bare = Claim(vip(WEB), node="b", check_kind="http")
+    assert (join([whole, bare])[1], bare.shown_check) == ((), "http")
 
 
 @pytest.mark.heavy
@@ -137,7 +137,7 @@ async def test_settings_that_must_be_equal_are_compared() -> None:
         return read_config({"node": {"bind": "127.0.0.1"}, "names": names})
 
     async with open_cluster() as cluster:
-        one, two, three, _older = [(await cluster.start()).runner.membership for _ in range(4)]
+        one, two, three, _silent = [(await cluster.start()).runner.membership for _ in range(4)]
         parts = [CommonSettings(one, config()), CommonSettings(two, config()), CommonSettings(three, config(zone="lb.test"))]
         async with running(*(part.run for part in parts)):
             await trio.sleep(60)

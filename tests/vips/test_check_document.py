@@ -138,7 +138,7 @@ def test_the_library_refuses_wrong_values():
     ("path", "stored"),
     [("/up?", "/up?***"), ("/mail:up?to=ann@home", "/mail:up?***"), ("/sip:ann@home", "/sip:ann@home"), ("//a:b", "//a:b")],
 )
-def test_a_path_is_stored_as_released_nodes_store_it(path, stored):
+def test_a_path_is_masked_as_in_stored_claims(path, stored):
     assert plain_check(HealthCheck("http", path=path), secrets=False) == {"kind": "http", "path": stored}
 
 

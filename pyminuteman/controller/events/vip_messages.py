@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from pyminuteman._util.strings import counted, duration_text
-from pyminuteman.controller.event_log import Describe, EventMessage
+from pyminuteman.controller.event_log import Describe
 from pyminuteman.controller.events.edits import Edits
 from pyminuteman.controller.events.failure_history import FailureHistory
 from pyminuteman.vips.claims import Claim
@@ -201,16 +201,3 @@ def _awaits_primary(resolution: Resolution) -> bool:
     if resolution.vip.settings.when_all_fail != "refuse":
         return False
     return any(exclusion.reason is Reason.UNCHECKED for exclusion in resolution.exclusions)
-
-
-def vip_events(
-    before: DesiredState, after: DesiredState, defer: Callable[[BackendChange], bool] = lambda _change: False
-) -> Iterator[EventMessage]:
-    """The events for the differences between two states, without what only a running node knows.
-
-    Each change of a backend is offered to ``defer`` first. If that takes it and returns true, no event is built here.
-    """
-    for report in VIPReports().follow(before, after, 0.0, str):
-        if report.change is None or not defer(report.change):
-            text, data = report.describe()
-            yield report.kind, text, dict(data)

@@ -53,7 +53,7 @@ def roster_of(
         elif node in forgotten:
             roster.forgotten[node] = member
         elif not member.record.name:
-            continue  # 0.3.0 has saved it, so nobody can tell whether it is replaced
+            continue  # members stored by 0.3.0 have no name, so nobody can tell whether it is replaced
         elif node in roster.successors or node in retired or (is_starting and node not in members):
             roster.unlisted[node] = member
         else:

@@ -2,8 +2,7 @@
 
 An override is a last-writer-wins register named after its target (``drain/node/ID``, ``drain/backend/ADDRESS/PORT/VIP``,
 ``weight/...``); a VIP too long for a key is hashed. The value holds the full target, and author, time and reason.
-An override by host name has the name's hash for the address, and ``named/`` before its key. Older nodes do not look there. They
-would otherwise report even its undo record as malformed.
+An override by host name has the name's hash for the address, and ``named/`` before its key.
 
 Undoing writes an undo record in its place, so that every node can report who undid it; :func:`forget` removes that later.
 
@@ -32,6 +31,7 @@ from pyminuteman.vips.resolution import Adjustments, BackendTarget
 DRAIN: Final = "drain/"
 WEIGHT: Final = "weight/"
 _NAMED: Final = "named/"
+"""Overrides by host name have their own prefix, because stored ones are found there."""
 PREFIXES: Final = (DRAIN, WEIGHT, _NAMED)
 _NODE: Final = f"{DRAIN}node/"
 _BACKEND: Final = f"{DRAIN}backend/"
@@ -55,7 +55,7 @@ class Override:
     cuts: bool = False
     """Whether a drain ends the connections that are left.
 
-    It is stored as a weight, which earlier releases ignore in a drain.
+    It is encoded as a weight, because stored drains have it in that form.
     """
 
     @property
@@ -65,7 +65,7 @@ class Override:
 
 
 def given_on(by: str, host: str) -> str:
-    """An author with the host. They are stored as this one text, because the first release rejects a further field."""
+    """An author with the host. They are one text, because stored overrides have a single field for both."""
     return f"{by}{_ON}{host}" if host else by
 
 

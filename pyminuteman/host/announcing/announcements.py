@@ -87,7 +87,7 @@ class VIPAddresses:
         return forms
 
     def form_of(self, address: str) -> Announce:
-        """Internal. The way in which this address is announced."""
+        """The way in which this address is announced."""
         if self.mode is Announce.ADDRESS and address in self._routed:
             return Announce.ROUTE
         return self.mode
@@ -99,8 +99,8 @@ class VIPAddresses:
     def demote(self, vips: frozenset[str]) -> bool:
         """Correct those of these addresses that are announced in the wrong way; return whether there were any.
 
-        Earlier releases and ``ip address add`` leave addresses that can become the source of other traffic. An address may also
-        have begun or ceased to float.
+        An address from a plain ``ip address add`` can become the source of other traffic. An address may also have begun or
+        ceased to float.
 
         Raises:
             HostSetupError: The kernel could not be asked, or refused.

@@ -16,7 +16,7 @@ IPv6 needs only the third. It has no cure for the second, because IPVS refuses a
 fragments.
 
 Open connections need their source. So a source that is replaced stays on the device until the host's last VIP goes. It is
-marked by a route from itself to itself, which outlasts a restart, and which 0.3.0 removes together with the address.
+marked by a route from itself to itself, which outlasts a restart.
 """
 
 from __future__ import annotations

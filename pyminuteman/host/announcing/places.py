@@ -27,7 +27,7 @@ from pyminuteman.host.kernel_calls.netlink import Request
 
 DEVICE_STEP: Final = "device"
 ADDRESS_STEP: Final = "addresses"
-"""The first mode, and the addresses that were found then. Releases up to 0.7.0 take any other key in it for an address."""
+"""The first mode, and the addresses that were found then. Journals stored by releases up to 0.7.0 have only this record."""
 _USED: Final = "places in use"
 _FOUND: Final = "found in places"
 _MANAGED: Final = "places are managed"
@@ -55,7 +55,7 @@ class Places:
             return []
         if self._recall(_FOUND):
             return list(_by_place(self._recall(_USED)))
-        # An older release did not note its changes of mode.
+        # A journal stored by a release up to 0.7.0 does not have the changes of mode.
         places = list(self.found())
         for device, state in self._recall(DEVICE_STEP).items():
             if state == "absent":
@@ -69,7 +69,7 @@ class Places:
             return {}
         if recorded := self._recall(_FOUND):
             return _by_place(recorded)
-        # An older release named its device only if it had to create it or bring it up.
+        # A journal stored by a release up to 0.7.0 names the device only if that had to be created or brought up.
         device = next(iter(self._recall(DEVICE_STEP)), self._device)
         return _by_place({f"{first.get('mode')} {device}": " ".join(first.keys() - {"mode"})})
 
@@ -77,10 +77,10 @@ class Places:
         """Record a place before our first change of it."""
         namespace, place = namespace_id(self._netns), Place(addresses.mode, addresses.device)
         if not self._recall(ADDRESS_STEP):
-            for step in (_USED, _FOUND, _MANAGED):  # the undo of an older release leaves them
+            for step in (_USED, _FOUND, _MANAGED):  # a stored journal may still have them after an undo
                 self._journal.forget(namespace, step)
             before: dict[str, str] = {}
-            if place.mode is not Announce.INSIDE:  # those routes are ours, and releases up to 0.7.0 kept no journal of them
+            if place.mode is not Announce.INSIDE:  # those routes are ours, although a stored journal may not list them
                 before = dict.fromkeys(sorted(addresses.present()), "there")
             self._write([place], {place: frozenset(before)})
             self._journal.remember(namespace, ADDRESS_STEP, {"mode": place.mode.name, **before})
@@ -93,7 +93,7 @@ class Places:
 
     def leave(self, place: Place) -> None:
         """Record that a place has nothing of ours any more."""
-        self._write(self.used(), self.found())  # the record may still be that of an older release
+        self._write(self.used(), self.found())  # a stored journal may have only the first mode so far
         self._journal.forget(namespace_id(self._netns), _USED, [str(place)])
 
     def are_managed(self) -> bool:

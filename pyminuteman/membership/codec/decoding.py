@@ -103,7 +103,7 @@ def _heartbeat(fields: Fields) -> Heartbeat:
     number, echo, held, table_hash = fields[1:5]
     round_ms = fields[5] if fields[5:] else 0
     if type(round_ms) is not int or not 0 <= round_ms <= U16:
-        round_ms = 0  # ignored, as by the releases that do not know the field
+        round_ms = 0  # the field is optional, so the heartbeat counts without it
     # Inlined for speed: this is the most frequent message.
     if (
         type(number) is type(echo) is type(held) is type(table_hash) is int

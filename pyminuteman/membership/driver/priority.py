@@ -87,7 +87,7 @@ def allow_realtime() -> None:
 def be_realtime() -> Priority:
     """Check whether real-time priority is available, without changing any thread of the program.
 
-    Kept for compatibility: programs no longer need to call it.
+    A membership does not need this call.
     """
     with ThreadPoolExecutor(1) as executor:
         return executor.submit(take_realtime_priority).result()

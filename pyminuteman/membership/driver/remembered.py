@@ -36,7 +36,7 @@ class Remembered:
     """The lost members of one node.
 
     Attributes:
-        lost: All are down, since the time when they were lost. Those that 0.3.0 has saved have an empty name.
+        lost: All are down, since the time when they were lost. Those stored by 0.3.0 have an empty name.
         needed: Set by the caller: the members that do not expire.
         expired: Those that are only called. An endpoint has the last member that was lost there.
         unwanted: Set by the caller: the members that are not called.

@@ -7,8 +7,8 @@ logged, and the node still starts: as a new node if the identity is lost, throug
     identity.json    {"id": "32 hexadecimal digits", "epoch": 1700000000}
     members.json     {"members": [{"id": "...", "epoch": 1, "address": "10.0.0.1:61420", "name": "web1"}, ...]}
 
-A member also has its ``release`` and the ids of its ``keys``, and ``lost_at`` in Unix time unless it was alive. 0.3.0 reads and
-writes only the first three fields.
+A member also has its ``release`` and the ids of its ``keys``, and ``lost_at`` in Unix time unless it was alive. Only the
+first three fields are required, because a file stored by 0.3.0 has no others.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class StateDirectory:
         self.write_failures = 0
         """A failed write does not raise. It is counted here, and the first of consecutive failures is logged."""
         self.had_identity = False
-        """Internal. Whether :meth:`take_identity` has found the one of an earlier run."""
+        """Whether :meth:`take_identity` has found the one of an earlier run."""
         self._failing = False
         try:
             self._lock = _lock_of(path)

@@ -323,7 +323,7 @@ class FailureDetector:
         else:
             # Relative to ``due``, so that the period does not drift.
             planned = max(due, now - interval) + interval + jitter
-        # An earlier release reads the longer heartbeat only in its event loop, so it gets none once it has sent its own.
+        # A neighbour whose own heartbeats state no round does not take turns, so it has no use for ours.
         states_round = self._can_take_turns and (watch.round > 0 or watch.unsure)
         heartbeat = watch.next_heartbeat(now, table_hash, round(seconds * 1000) if states_round else 0)
         return [

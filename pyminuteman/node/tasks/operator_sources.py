@@ -7,7 +7,7 @@ A claim carries no more than the name of its source, and a node need not have th
 2. A node that reads a source which others can write, such as Docker, has the own entry ``label-source/NAME``. That overrules
    the flag, so a name that is stale, or is used for both kinds, gives labels no rights.
 3. A dead node's claims outlast its entries, so it sets a flag of the same name too, until it no longer has that source.
-4. Nodes of 0.2.0 know only the first flag, so that is removed while it is overruled.
+4. The first flag is removed while it is overruled.
 5. Nothing else removes it. So if it is missing, as after etcd was reinstalled, any node that knew it sets it again.
 """
 

@@ -6,7 +6,7 @@ The store keeps a source's claims, but not the secrets of their checks. So the w
 
 1. A document is saved before its push is acknowledged. A push that cannot be saved still applies, and the old file is removed.
 2. Once the store has a document's claims, the own entry ``pushed/NAME`` gets its serial. If the store has that serial and other
-   claims, or a higher serial, somebody has pushed without saving, as 0.2.0 does. The file is then stale, and the claims stay.
+   claims, or a higher serial, a later push was not saved. Stored data can have such a stale file, and the claims then stay.
 3. A reboot with an unwritable disk loses the last push from the file and from the store alike. The shared register
    ``pushed/NODE/NAME`` then brings its serial back from the other nodes, so that the loss is reported.
 4. Leaving the cluster saves empty documents, since the store on disk keeps its claims.

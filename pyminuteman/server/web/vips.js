@@ -62,7 +62,7 @@ const withReason = (backend, vip) => (backend.failing && !backend.reason ? { ...
 // Where clients reach a VIP without DNS.
 function places(vip) {
   const own = vip.name ? vip.addresses.map((address) => addressOf({ address, port: vip.port })) : []; // otherwise the title has it
-  return [...own, ...(vip.host_ports ?? [])].map((place) => `${vip.protocol}://${place}`).join(", ") || vip.vip;
+  return [...own, ...vip.host_ports].map((place) => `${vip.protocol}://${place}`).join(", ") || vip.vip;
 }
 
 const titleOf = (backend) => (backend.name ? `${addressOf(backend)} (${backend.name})` : addressOf(backend));
@@ -163,7 +163,7 @@ class Line {
     set(this.element, "data-state", vipWord(vip));
     setText(this.name, vip.name || vip.vip);
     setText(this.title, vip.title);
-    setText(this.address, vip.name || vip.host_ports?.length ? places(vip) : "");
+    setText(this.address, vip.name || vip.host_ports.length ? places(vip) : "");
     setText(this.dnsName, vip.dns_name ?? "");
     this.dns.hidden = !vip.dns_name;
     setText(this.counts, counted([vip]));

@@ -1,8 +1,7 @@
 """Recognises the addresses that a host name has just left. Pure.
 
 A source lists them as backups beside the name's present addresses: see :mod:`pyminuteman.sources.host_names.name_moves`. No
-file can say that, because all addresses of one name and port share their settings. Nodes of 0.5.0 take them for ordinary
-backups.
+file can say that, because all addresses of one name and port share their settings.
 """
 
 from __future__ import annotations

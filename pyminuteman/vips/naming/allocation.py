@@ -108,7 +108,7 @@ class Allocation:
         return None if slot is None else self._range.address(slot)
 
     def is_displaced(self, name: str) -> bool:
-        """Internal. Whether a name is not in its home slot."""
+        """Whether a name is not in its home slot."""
         return self._slots.get(name) != self._homes.get(name)
 
     @property

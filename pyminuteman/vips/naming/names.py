@@ -52,8 +52,8 @@ def read_name(label: str, framework: str) -> VIPName:
     """The name that a source means, in whichever Unicode form it spells it.
 
     A DNS label drops a composed ``é``, but keeps the ``e`` of a decomposed one. Keyboards give the composed form (NFC), so that
-    one counts, unless nothing of it is left. Names from other nodes never come here: a node of an earlier version hashes a name
-    as it was claimed, and all must agree with it.
+    one counts, unless nothing of it is left. Names from other nodes never come here: a stored claim may have the other form,
+    and must keep its address.
 
     Raises:
         InvalidVIPError: The name is invalid, or has no DNS name.

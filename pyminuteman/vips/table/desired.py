@@ -134,7 +134,7 @@ class DesiredTable:
         self._update(key)
 
     def hold(self, vips: Mapping[VIPKey, VIP]) -> None:
-        """Internal. Keep the backends of these VIPs without a claim, because their removal is held back."""
+        """Keep the backends of these VIPs without a claim, because their removal is held back."""
         before, self._to_hold = self._to_hold, vips
         for key in before.keys() | vips.keys():
             if before.get(key) != vips.get(key):
@@ -183,7 +183,7 @@ class DesiredTable:
             self.put(key, stated)
 
     def is_stopped(self, key: VIPKey, backend: BackendKey) -> bool:
-        """Internal. Whether an operator or a source gives a backend of this VIP weight 0."""
+        """Whether an operator or a source gives a backend of this VIP weight 0."""
         return not self._adjustments.weigh(key, self.backend(key, backend))[0]
 
     def adjust(self, adjustments: Adjustments) -> None:
@@ -203,7 +203,7 @@ class DesiredTable:
             self._dirty |= self._hosts.vips_on(agent)
 
     def resume(self, vip: VIP, in_use: Iterable[BackendKey]) -> None:
-        """Internal. Note which backends of a VIP the kernel had in use when this node started."""
+        """Note which backends of a VIP the kernel had in use when this node started."""
         if vip.key not in self._vips:
             return  # the caller pauses between VIPs, and this one has gone meanwhile
         if order := order_at_start(vip, in_use):
@@ -268,7 +268,6 @@ class DesiredTable:
 
     @property
     def book(self) -> AddressBook:
-        """Internal."""
         return self._book
 
     @property
@@ -311,7 +310,7 @@ class DesiredTable:
         return backend in self._last_use(key).listed
 
     def new_backends(self) -> Iterator[tuple[VIP, list[BackendKey]]]:
-        """Internal. The VIPs that have changed since the last refresh, each with the backends that it lacked then."""
+        """The VIPs that have changed since the last refresh, each with the backends that it lacked then."""
         for key in self._dirty:
             vip, before = self._vips[key], self._resolutions.get(key)
             if before is None:
@@ -320,7 +319,7 @@ class DesiredTable:
                 yield vip, [backend.key for backend in vip.backends if not self.was_resolved(key, backend.key)]
 
     def had_backends(self, key: VIPKey) -> bool:
-        """Internal. Whether the VIP had any at the last refresh."""
+        """Whether the VIP had any at the last refresh."""
         return bool(self._last_use(key).listed)
 
     def _last_use(self, key: VIPKey) -> _Use:
@@ -375,7 +374,7 @@ class DesiredTable:
         yield from self._hosts.backends_on(agent)
 
     def watch_agents(self) -> set[str]:
-        """Internal. A set to which the table adds each host whose backends change. Its reader empties it."""
+        """A set to which the table adds each host whose backends change. Its reader empties it."""
         return self._hosts.watch()
 
     # Results
@@ -394,7 +393,7 @@ class DesiredTable:
         return (yield from self.refreshing_with({agent: reach for agent, reach in reaches.items() if reach is not Reach.UP}))
 
     def refreshing_with(self, unreachable: Mapping[str, Reach]) -> Pieces[DesiredState]:
-        """Internal. Like :meth:`refreshing`, but all other hosts count as reachable, and cause no work."""
+        """Like :meth:`refreshing`, but all other hosts count as reachable, and cause no work."""
         for agent, _ in self._unreachable.items() ^ unreachable.items():
             self._dirty |= self._hosts.vips_on(agent)
         self._unreachable = dict(unreachable)

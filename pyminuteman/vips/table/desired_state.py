@@ -17,7 +17,7 @@ from pyminuteman.vips.table.sorted_map import SortedMap
 
 
 class AllServices(Mapping[Service, tuple[Destination, ...]]):
-    """Internal. The services of all VIPs, collected lazily because incremental syncs never need them."""
+    """The services of all VIPs, collected lazily because incremental syncs never need them."""
 
     __slots__ = ("_all", "_resolutions")
 
@@ -70,16 +70,16 @@ class DesiredState:
     host_ports: Mapping[ServiceKey, VIPKey] = field(default_factory=dict)
     """The open ports of this host, each with the VIP that it leads to. That VIP may be missing."""
     held_back: Mapping[VIPKey, HeldBackends] = field(default_factory=dict)
-    """Internal. The backends that are here only because their removal is held back."""
+    """The backends that are here only because their removal is held back."""
     drained_ports: frozenset[ServiceKey] = frozenset()
-    """Internal. Those of the host ports that are to refuse new clients."""
+    """Those of the host ports that are to refuse new clients."""
     own_addresses: frozenset[str] = field(default=frozenset(), compare=False)
-    """Internal. This host's, which say whose containers it reaches directly."""
+    """This host's, which say whose containers it reaches directly."""
     are_ports_cut: bool = False
-    """Internal. Whether the drained ports lose their connections."""
+    """Whether the drained ports lose their connections."""
 
     def without_held(self) -> DesiredState:
-        """Internal. The state that the sources ask for."""
+        """The state that the sources ask for."""
         if not self.held_back:
             return self
         assert isinstance(self.resolutions, SortedMap), "only a table holds backends"

@@ -118,13 +118,13 @@ def test_a_halted_backend_can_resume() -> None:
     assert [backend.is_halted for claim in table.all() for backend in claim.vip.backends] == [False]
 
 
-def test_older_nodes_do_not_take_an_unhealthy_container_for_a_backup() -> None:
+def test_an_unhealthy_container_is_stored_as_weight_0_and_a_last_resort() -> None:
     plain = Backend("10.0.0.1", 8080, weight=0)
     claim = Claim(VIP(WEB, (replace(plain, weight=3, is_halted=True, backup=True),)), "docker")
     entries = encode([claim])
     assert [claim.vip for claim in told(ClaimTable(), ONE, entries).all()] == [claim.vip]
-    known_to_older = {key: value for key, value in entries.items() if not key.startswith("last-resort/")}
-    assert known_to_older == encode([Claim(VIP(WEB, (plain,)), "docker")])
+    others = {key: value for key, value in entries.items() if not key.startswith("last-resort/")}
+    assert others == encode([Claim(VIP(WEB, (plain,)), "docker")])
 
 
 @pytest.mark.parametrize("fields", [{}, {"backup": True}, {"weight": 0, "is_halted": True}])
@@ -326,7 +326,7 @@ def test_extra_claim_fields_are_ignored_and_counted() -> None:
     assert (table.all(), table.newer) == (before, {(ONE, head)})
 
 
-def test_a_vip_without_a_second_chance_differs_only_in_an_entry_that_earlier_releases_ignore() -> None:
+def test_a_vip_without_a_second_chance_differs_only_in_one_entry() -> None:
     owner, key = NodeId(b"1" * 16), VIPKey.tcp("11.0.0.1", 80)
     vips = [VIP(key, (Backend("10.0.0.1", 80),), VIPSettings("rr", second_chance=wanted)) for wanted in (True, False)]
     plain, marked = (encode([Claim(vip)]) for vip in vips)

@@ -114,7 +114,7 @@ def test_a_vip_that_is_defined_and_deleted_during_the_lease_stays_deleted(theirs
         node.look()
     lapse(node)
     assert node.weights() == node.weights(after=60) == {}
-    assert Notice.decode(node.controller.orphans.entries[f"{ABSENT}{OTHER}"]).rank.removals == 1, "older nodes follow that"
+    assert Notice.decode(node.controller.orphans.entries[f"{ABSENT}{OTHER}"]).rank.removals == 1
 
 
 def test_late_news_of_a_file_that_was_moved_to_the_absent_node_ends_nothing() -> None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.controller.events.vip_messages import BackendChange, VIPReports, vip_events
+from pyminuteman.controller.events.vip_messages import BackendChange, VIPReports
 from pyminuteman.vips.table.desired import DesiredState
 from tests.support.controller.probing_host import REFUSED, WEB, Host, key, web
+from tests.support.controller.vip_events import vip_events
 
 
 def before_and_after_refusals(*numbers: int) -> tuple[DesiredState, DesiredState]:

@@ -272,7 +272,7 @@ def test_a_change_of_a_large_set_handles_only_its_own_dots() -> None:
 
 
 def test_a_large_set_has_the_hash_of_its_whole_encoding() -> None:
-    """Older nodes encode it anew each time. Deltas get lost, writes are refused, and a writer that sorts first comes late."""
+    """Deltas get lost, writes are refused, and a writer that sorts first comes late."""
     random = Random(1)  # noqa: S311 - reproducible
     tables = [table(number, value_max_bytes=300) for number in (3, 2, 1)]
     refusals = 0

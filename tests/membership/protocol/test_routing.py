@@ -256,7 +256,7 @@ def test_trees_are_kept_until_the_graph_changes() -> None:
 
 
 @pytest.mark.parametrize("edges", [15, 30, 60, 120])
-def test_the_children_are_those_of_a_search_from_the_sender_as_earlier_releases_make_it(edges: int) -> None:
+def test_the_children_are_those_of_a_search_from_the_sender(edges: int) -> None:
     rng = seeded(edges)
     table = Graph(*(pair for _ in range(edges) for pair in pairwise(rng.sample(range(30), 2)))).table
     for node in table:

@@ -64,7 +64,7 @@ async def test_labels_gain_nothing_from_a_flag_of_the_same_name(tmp_path: Path, 
     async with daemon(tmp_path / "c") as c:
         async with daemon(tmp_path / "b", labels, c):
             await until_async(lambda: refused(c))
-            await c.runner.store.update(FLAG, Enable())  # as a node of 0.2.0 with such a source would
+            await c.runner.store.update(FLAG, Enable())  # as a node would that has not seen the mark yet
             assert "apps" not in operator_sources.trusted(c.runner.store)
             async with daemon(tmp_path / "a", PUSH, c) as a:
                 await until_async(lambda: not c.runner.store.read(FLAG))

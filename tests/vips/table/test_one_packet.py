@@ -33,7 +33,7 @@ def test_only_schedulers_that_count_connections_are_replaced(named: str, used: s
     ((service, rows),) = resolution.services
     assert (service.scheduler, service.flags) == (used, ServiceFlags.ONE_PACKET)
     assert sorted(row.weight for row in rows) == weights
-    assert resolution.vip.settings.scheduler == named, "other nodes, which may be older, get the VIP as it is written"
+    assert resolution.vip.settings.scheduler == named, "other nodes get the VIP as it is written"
 
 
 OWN = Backend("10.0.0.1", 514, agent="10.0.0.1")

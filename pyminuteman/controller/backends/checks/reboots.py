@@ -1,7 +1,6 @@
 """Ends the pass of a VIP's own check when the backend's host boots anew. Pure.
 
-Each node's entry ``boot/host`` has its epoch and a name of its host's boot. Nodes before 0.10.0 have none, and their passes
-stay.
+Each node's entry ``boot/host`` has its epoch and a name of its host's boot.
 
 1. A node that learns of a new boot starts its checks of that host's backends anew, and withdraws their passes. A check that
    does not run keeps its pass.

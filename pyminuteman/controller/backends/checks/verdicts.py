@@ -118,7 +118,7 @@ class Verdicts:
                 self._published.pop(key, None)
 
     def values(self, key: str) -> Said:
-        """Internal. What each node has published under a key."""
+        """What each node has published under a key."""
         return {} if self._store is None else self._store.get_all(key)
 
     def _stored(self, keys: Iterable[str]) -> dict[str, bytes]:
