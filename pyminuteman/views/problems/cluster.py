@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from typing import Final
 
@@ -15,6 +16,8 @@ from pyminuteman.vips.claims import Claim
 
 _TROUBLED: Final = (MemberStatus.DOWN, MemberStatus.SUSPECT, MemberStatus.UNHEARD)
 _AWAY: Final = (MemberStatus.DOWN, MemberStatus.UNHEARD)
+_OLDEST_RELEASE: Final = (0, 10, 0)
+"""The oldest release whose nodes can be members."""
 _UNITS: Final = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 
 
@@ -122,8 +125,26 @@ def _needs_its_claimant(claim: Claim, host: Record | None) -> bool:
     return host is None and claim.vip.key.protocol is Protocol.TCP  # a member runs the default check of its own backends
 
 
+def _too_old(observation: Observation) -> Found:
+    """Live members of a release that this one is not made to work with. No other code asks how old a member is."""
+    names = observation.names()
+    alive = (member.record for member in observation.members.values() if member.status is MemberStatus.ALIVE)
+    old = sorted(names(record.id) for record in alive if _numbers(record.release) < _OLDEST_RELEASE)
+    if old:
+        oldest = ".".join(map(str, _OLDEST_RELEASE))
+        text = (
+            f"the release on {abbreviate(old)} is older than {oldest}, and may ignore drains or send clients elsewhere than "
+            f"this node does. Upgrade it to {oldest}, one release at a time"
+        )
+        yield "member", text
+
+
+def _numbers(release: str | None) -> tuple[int, ...]:
+    return tuple(map(int, re.findall("[0-9]+", release or "")))  # the first release does not say which it is
+
+
 def of_members(observation: Observation) -> Found:
-    """Members that do not answer, or that share a name."""
+    """Members that do not answer, are too old, or share a name."""
     troubled, names = troubled_members(observation), observation.names()
     for member in troubled[:LISTED_MAX]:
         name = names(member.record.id)
@@ -137,6 +158,7 @@ def of_members(observation: Observation) -> Found:
         yield "member", text
     yield from rest("member", len(troubled), "members do not answer; see 'minuteman members list'")
     yield from _unlisted_claimants(observation)
+    yield from _too_old(observation)
     alive = (member.record.name for member in observation.members.values() if member.status is MemberStatus.ALIVE)
     if shared := sorted(name for name, count in Counter((observation.me.name, *alive)).items() if count > 1):
         yield (

@@ -302,7 +302,7 @@ def _difference(
             f"the resolvers disagree about {named.address}: it has the address {odd.address} {where}. "
             f"{vip} uses all answers on all hosts. Compare {lookup}"
         )
-    # A copy also lacks a name that its host cannot look up, or that an older node does not publish.
+    # A copy also lacks a name that its host cannot look up.
     return (
         f"the copies of {vip} differ: {odd} ({named.address}) is listed {where}. {advice}. "
         f"If they are equal, the resolvers disagree: compare {lookup}"
