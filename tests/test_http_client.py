@@ -18,6 +18,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -483,3 +484,26 @@ def test_invalid_base_urls_are_rejected(url: str) -> None:
 )
 def test_urls_are_shown_without_what_may_be_secret(url: str, shown: str) -> None:
     assert without_secrets(url) == shown
+
+
+@pytest.mark.trio
+async def test_an_event_that_is_too_large_ends_the_stream_and_its_connection(nursery: trio.Nursery) -> None:
+    closed = trio.Event()
+
+    async def serve(stream: trio.SocketStream) -> None:
+        await stream.receive_some()
+        head = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream; charset=latin-1\r\n\r\n"
+        await stream.send_all(head + "\ufeffdata: ä\r\n\r\nretry: 5\n\n: alive\n\ndata: b\n\ndata: ".encode() + b"x" * 2000)
+        assert await stream.receive_some() == b""
+        closed.set()
+
+    (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+    async with HttpClient(f"http://127.0.0.1:{listener.socket.getsockname()[1]}") as client:
+        async with client.stream("GET", "/") as response:
+            assert [(await response.next_event(1000)).data for _ in range(2)] == ["ä", "b"]
+            with pytest.raises(HttpError, match="1000 byte limit"):
+                await response.next_event(1000)
+        with trio.fail_after(PATIENCE_SECONDS):
+            await closed.wait()
+    del response
+    gc.collect()  # trio warns of a generator that was not finished

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+NOT_UTF_8: Final = "is not UTF-8 text; save it as UTF-8"
 _MAX_DIGITS: Final = 20  # of 2**64; int() takes quadratic time, and raises beyond 4,300 digits
 
 

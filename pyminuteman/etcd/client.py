@@ -25,6 +25,7 @@ import trio
 
 from pyminuteman._util.arguments import check_list
 from pyminuteman._util.event_loop import check_trio
+from pyminuteman._util.strings import NOT_UTF_8
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.etcd.errors import (
     EtcdAnswerInvalid,
@@ -94,9 +95,9 @@ class EtcdCredentials:
             EtcdUnavailable: It cannot be read now.
         """
         try:
-            return self.password_file.read_text().strip()
+            return self.password_file.read_text("utf-8-sig").strip()
         except (OSError, UnicodeDecodeError) as error:
-            reason = error if isinstance(error, OSError) else "it is not text"  # the decoder's message quotes a byte of it
+            reason = error if isinstance(error, OSError) else f"it {NOT_UTF_8}"  # the decoder's message quotes a byte of it
             raise EtcdUnavailable(f"the password in {self.password_file} cannot be read: {reason}") from None
 
 

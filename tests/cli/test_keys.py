@@ -135,7 +135,7 @@ def test_a_file_others_may_read_is_refused_with_the_remedy(cli: Console, path: P
 
 
 def test_an_invalid_key_on_standard_input_is_not_echoed(cli: Console, path: Path) -> None:
-    for stdin, said in ((b"my password", "line 1: not a key"), (b"\xff\xff", "the input is not text")):
+    for stdin, said in ((b"my password", "line 1: not a key"), (b"\xff\xff", "the input is not UTF-8 text; save it as UTF-8")):
         result = cli("add", str(path), "--stdin", group="keys", stdin=stdin, expect=78)
         assert result.stderr.startswith(f"minuteman: standard input: {said}")
         assert "password" not in result.stderr

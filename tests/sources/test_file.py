@@ -116,7 +116,9 @@ async def test_of_two_files_that_claim_a_vip_the_first_by_name_counts_until_it_g
         ("[[vip]\n", "line 1"),
         ("x = 1\n", "line 1 (x): unknown key 'x'; valid keys are version, vip"),
         (b"\n\xff\xfe", "line 2: this is not UTF-8 text"),
-        (b"\0", "line 1: this is not text: it has a zero byte"),
+        (toml("11.0.0.9").encode("utf-16"), "line 1: this is not UTF-8 text; save it as UTF-8"),
+        (b"\xef\xbb\xbf\n\n\xe4", "line 3: this is not UTF-8 text"),
+        (b"\0", "line 1: this has a zero byte, so it is not UTF-8 text; save it as UTF-8"),
         ("a = " + "[" * 50_000, "nested too deeply"),
         pytest.param("x = " + "1" * 5_000, "Exceeds the limit", marks=needs_digit_limit),
         pytest.param(

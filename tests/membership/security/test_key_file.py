@@ -77,7 +77,7 @@ def test_a_byte_order_mark_is_no_key(path: Path) -> None:
         ("# nothing\n", "no key in it"),
         ("# one\nsecret words\n", "line 2: not a key: expected 32 bytes in base64"),
         (f"{A.text}\n{B.text}\n{A.text}\n", f"line 3: the key {A} is listed twice"),
-        (b"\xff\xfd", "is not text"),
+        (b"\xff\xfd", "is not UTF-8 text; save it as UTF-8"),
         ("#" * 70_000, "too large for a key file"),
     ],
 )
