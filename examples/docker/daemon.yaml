@@ -7,6 +7,7 @@ services:
     cap_add:
       - NET_ADMIN
       - NET_BIND_SERVICE # to reset the clients of ports such as 80 and 443, and for DNS
+      - LEASE # to ask the kernel whether another user's file of VIPs is still being written
       - NET_RAW # for floating addresses, and for iptables-legacy on a kernel without nftables
     volumes:
       - /etc/minuteman:/etc/minuteman # `init` and `join` write the configuration and the key here

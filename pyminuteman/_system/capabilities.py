@@ -43,6 +43,7 @@ class Capability(IntEnum):
     NET_ADMIN = 12
     NET_RAW = 13
     SYS_ADMIN = 21
+    LEASE = 28
 
     def __str__(self) -> str:
         return f"CAP_{self.name}"

@@ -89,7 +89,8 @@ class StartMemory:
             if source.state is None or source.state is self._scanned.get(source.name):
                 continue
             for vip in source.state.vips:
-                self.inherited.discard((source.name, vip.key))
+                if vip.key not in source.state.unfinished:
+                    self.inherited.discard((source.name, vip.key))
                 yield
             self._scanned[source.name] = source.state
 

@@ -38,8 +38,8 @@ class SourceProblem:
     Attributes:
         where: The place: a file and key, a task and label.
         reason: What is wrong with it, and what is accepted.
-        kind: ``invalid`` for a mistake, ``ignored`` for a file that is no VIP file, and ``unresolved`` for a host name whose
-            lookup has failed. Such a name keeps the addresses that it had.
+        kind: ``invalid`` for a mistake, ``ignored`` for a file that is no VIP file or is still being written, and
+            ``unresolved`` for a host name whose lookup has failed. Such a name keeps the addresses that it had.
     """
 
     where: str
@@ -75,6 +75,7 @@ class SourceState:
         warnings: Internal. What is valid in a file and takes effect, but is hardly ever meant.
         known_hosts: Internal. If it is not None, the source cannot tell what runs on other hosts, whose backends then stay.
         holder_wins: Internal. Whether a rival that already has its VIP keeps it. A source forgets that at a restart.
+        unfinished: Internal. VIPs from a file that is still being written. A node prefers its claims from before its restart.
     """
 
     vips: tuple[VIP, ...] = ()
@@ -86,6 +87,7 @@ class SourceState:
     warnings: tuple[SourceProblem, ...] = field(default=(), repr=False)
     known_hosts: frozenset[str] | None = field(default=None, repr=False)
     holder_wins: bool = field(default=False, repr=False, compare=False, kw_only=True)
+    unfinished: frozenset[VIPKey] = field(default=frozenset(), repr=False, kw_only=True)
 
     @classmethod
     def of(cls, vips: Iterable[VIP], problems: Iterable[SourceProblem] = (), unknown: Iterable[VIPKey | None] = ()) -> Self:

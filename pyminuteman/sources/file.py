@@ -1,6 +1,7 @@
 """VIPs in files, TOML or JSON: one file, or a directory of them.
 
-1. A file is read only when complete: after it was closed or moved into place, or has been unchanged for a moment.
+1. A file is read only when complete: no writer has it open, and it was closed or moved into place, or has been unchanged for
+   a moment. One that stays open is read after a minute. At the source's start it is read at once, but removes nothing.
 2. An unreadable file keeps its last good content and blocks removals (:attr:`SourceState.unknown`). The status names the
    invalid line, and other files still apply.
 3. Files are merged in name order, so the same files always give the same state. Of duplicate VIPs the first wins.
@@ -14,11 +15,12 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import blake2b
+from operator import eq
 from pathlib import Path
 from typing import Final
 
@@ -34,6 +36,7 @@ from pyminuteman.sources.host_names.backend_names import NamesOfVIP
 from pyminuteman.sources.host_names.file_names import FileNames, NameContext
 from pyminuteman.sources.inotify import Changes, DirectoryWatch
 from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.writers import WRITER_SECONDS, is_being_written
 from pyminuteman.vips.check_files import require_files
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, VIPKey
@@ -45,6 +48,11 @@ FILES_MAX: Final = 4096
 """Limit on the matching files in a directory."""
 IGNORED: Final = "this file is ignored:"
 """The problem of a file that is no VIP file begins with this."""
+BEING_WRITTEN: Final = (
+    "a program has this file open for writing, so its new content counts when that closes it, or after a minute"
+)
+_WRITER_POLL_SECONDS: Final = 1.0
+"""How often an open file is looked at. The status names it only after that time, because most writers are quicker."""
 _SETTLE_SECONDS: Final = 0.25
 """A file with no close event is read once it has been unchanged for this long."""
 _VANISH_SECONDS: Final = 1.0
@@ -144,10 +152,18 @@ class _Content:
     missing_since: float | None = None
     named: Mapping[VIPKey, NamesOfVIP] = field(default_factory=dict)
     warnings: tuple[SourceProblem, ...] = ()
+    open_since: float | None = None
+    """When a writer that has not closed the file began its change."""
+    is_awaited: bool = False
+    """Whether the status names that writer."""
+    is_unfinished: bool = False
+    """Whether ``vips`` were read while that writer was at work."""
 
     @property
     def unknown(self) -> frozenset[VIPKey | None]:
         """The VIPs to leave alone. An unreadable or half-written file may describe any VIP."""
+        if self.is_unfinished:
+            return frozenset({None})
         return self.wrong if self.ever_good and not self.error else frozenset({None})
 
     @property
@@ -157,6 +173,17 @@ class _Content:
         if self.ever_good:
             return f"{self.error}; until it is corrected its last valid content is used, and no VIP is removed"
         return f"{self.error}; this file is ignored until it is fixed, and no VIP is removed"
+
+
+@dataclass(frozen=True, slots=True)
+class _Occasion:
+    """What a scan knows before it looks at the files. ``is_start`` says that the source has given no state yet."""
+
+    changes: Changes
+    being_written: Container[str]
+    now: float
+    wall: float
+    is_start: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,6 +257,7 @@ class FileSource:
         self.status = SourceStatus(
             counters=dict.fromkeys(("looks", "states", "failures", "files_read", "overflows", "watched"), 0)
         )
+        self._kind = kind
         self._interpret = interpret or partial(read_text_as, kind)
         self._suffixes = frozenset(suffixes)
         self._contents: Mapping[str, _Content] = {}  # survives reopening the source
@@ -256,14 +284,17 @@ class FileSource:
         while True:
             directory = self._directory()
             overflows = 0
-            with DirectoryWatch(directory) as watch:
+            is_ours = self._is_included if directory == self.path else partial(eq, self.path.name)
+            with DirectoryWatch(directory, is_ours) as watch:
                 while directory == self._directory():
                     wait = _UNWATCHED_SECONDS
                     if self._requests.begin():  # a network file system may show old times until a file is opened
                         changes.names.update(Path(path).name for path in self._contents)
                     try:
                         watch.renew()
-                        scan = partial(self._scan, directory, self._contents, changes, trio.current_time(), again=published)
+                        wall = time.time()  # noqa: TID251 - compared with times of files
+                        occasion = _Occasion(changes, set(watch.being_written), trio.current_time(), wall, not published)
+                        scan = partial(self._scan, directory, self._contents, occasion)
                         result = await trio.to_thread.run_sync(scan, abandon_on_cancel=True)
                     except SourceError as error:
                         self._failed(str(error))
@@ -310,11 +341,8 @@ class FileSource:
 
     # The methods below run in a thread and must not modify the source.
 
-    def _scan(
-        self, directory: Path, previous: Mapping[str, _Content], changes: Changes, now: float, *, again: bool = False
-    ) -> _Scan:
-        unsettled, files_read = False, 0
-        wall = time.time()  # noqa: TID251 - compared with times of files
+    def _scan(self, directory: Path, previous: Mapping[str, _Content], occasion: _Occasion) -> _Scan:
+        unsettled, files_read, now, wall = False, 0, occasion.now, occasion.wall
         names, odd, is_young = self._names(directory, wall)
         identity = self._identify(directory, is_emptied=not names and any(content.vips for content in previous.values()))
         next_scan = _RENAME_GRACE_SECONDS if is_young else _RESCAN_SECONDS
@@ -326,21 +354,20 @@ class FileSource:
             old = previous.get(path) or _Content()
             try:
                 status = os.stat(path)  # noqa: PTH116 - see above
-                fresh = 0 <= wall - status.st_ctime < _SETTLE_SECONDS and name not in changes.whole
-                if _stamp(status) == old.stamp and name not in changes.names:
+                if _stamp(status) == old.stamp and name not in occasion.changes.names:
                     current = old
-                elif fresh:
-                    raise _UnsettledError
                 else:
-                    current = self._read(Path(path), old)
-                    files_read += 1
+                    current = self._changed(path, status, old, occasion)
+                    files_read += current.open_since is None
+                if current.open_since is not None:
+                    next_scan = min(next_scan, _WRITER_POLL_SECONDS, max(0.0, current.open_since + WRITER_SECONDS - now))
             except _UnsettledError:
                 current, next_scan = replace(old, stamp=()), min(next_scan, _SETTLE_SECONDS)
                 unsettled |= not old.ever_good
             except OSError as error:
                 if isinstance(error, FileNotFoundError) and not Path(path).is_symlink():
                     continue  # deleted since it was listed
-                current = replace(old, stamp=(), digest=b"", problems=(), error=f"cannot be read: {error.strerror}")
+                current = replace(_closed(old), stamp=(), digest=b"", problems=(), error=f"cannot be read: {error.strerror}")
             contents[path] = current if current.missing_since is None else replace(current, missing_since=None)
         for key in previous.keys() - contents.keys():
             since = previous[key].missing_since
@@ -351,8 +378,31 @@ class FileSource:
         if (count := sum(len(content.vips) for content in contents.values())) > VIPS_MAX:
             raise SourceError(f"{self.path}: there are {count} VIPs; the limit is {VIPS_MAX}")
         ordered = dict(sorted(contents.items()))
-        same = again and list(map(id, ordered.values())) == list(map(id, previous.values()))
+        same = not occasion.is_start and list(map(id, ordered.values())) == list(map(id, previous.values()))
         return _Scan(ordered, next_scan, unsettled, files_read, None if same else _merge(ordered), identity)
+
+    def _changed(self, path: str, status: os.stat_result, old: _Content, occasion: _Occasion) -> _Content:
+        """The content of a file that may have changed, by rule 1."""
+        name, age = path.rpartition("/")[2], occasion.wall - status.st_ctime
+        since = occasion.now - max(0.0, age) if old.open_since is None else old.open_since
+        waited = occasion.now - since
+        if waited >= WRITER_SECONDS:
+            return self._read(Path(path), _closed(old), status)
+        is_fresh = abs(age) < _SETTLE_SECONDS and name not in occasion.changes.whole
+        if _stamp(status) == old.stamp or not is_being_written(path, was_seen_writing=name in occasion.being_written):
+            if is_fresh:
+                raise _UnsettledError
+            return self._read(Path(path), _closed(old), status)
+        if occasion.is_start and not old.ever_good:
+            # A program may hand us its temporary file without closing it, and must not have to wait for its VIPs.
+            content = self._read(Path(path), old, status)
+            if not content.error and (self._kind or name.rpartition(".")[2]) == "json":
+                return content  # JSON that was cut off is invalid
+            return replace(content, stamp=(), open_since=since, is_awaited=True, is_unfinished=True)
+        is_awaited = old.is_awaited or waited >= _WRITER_POLL_SECONDS
+        if old.open_since is not None and old.is_awaited == is_awaited:
+            return old  # the same object, so that the files are not merged again
+        return replace(old, stamp=(), open_since=since, is_awaited=is_awaited)
 
     def _identify(self, directory: Path, *, is_emptied: bool) -> tuple[int, ...]:
         """The directory's device and inode. Raises SourceError if the files are missing because it is another directory."""
@@ -404,11 +454,13 @@ class FileSource:
         reason = f"{IGNORED} file names in this directory must end in {' or '.join(sorted(self._suffixes))}"
         return _Content(problems=(SourceProblem(path, reason, kind="ignored"),), ever_good=True)
 
-    def _read(self, path: Path, old: _Content) -> _Content:
+    def _read(self, path: Path, old: _Content, status: os.stat_result) -> _Content:
         stamp: tuple[int, ...] = ()
         digest = b""
         try:
             stamp, raw = _read_bytes(path)
+            if stamp != _stamp(status):  # a writer has come since we looked for one
+                raise _UnsettledError
             digest = blake2b(raw, digest_size=16).digest()
             if digest == old.digest:
                 return replace(old, stamp=stamp)
@@ -433,6 +485,10 @@ class FileSource:
 
 class _UnsettledError(Exception):
     """The file is being written."""
+
+
+def _closed(content: _Content) -> _Content:
+    return replace(content, open_since=None, is_awaited=False, is_unfinished=False)
 
 
 def _is_odd(entry: os.DirEntry[str]) -> bool:
@@ -470,11 +526,14 @@ def _merge(contents: Mapping[str, _Content]) -> SourceState:
     for path, content in contents.items():
         if content.error:
             problems.append(SourceProblem(path, content.complaint))
+        if content.is_awaited:
+            problems.append(SourceProblem(path, BEING_WRITTEN, kind="ignored"))
         problems += content.problems
         unknown |= content.unknown
     described = ((path, vip) for path, content in contents.items() for vip in content.vips)
     warnings = tuple(warning for content in contents.values() for warning in content.warnings)
-    return replace(SourceState.of_places(described, problems, unknown), warnings=warnings)
+    unfinished = frozenset(vip.key for content in contents.values() if content.is_unfinished for vip in content.vips)
+    return replace(SourceState.of_places(described, problems, unknown), warnings=warnings, unfinished=unfinished)
 
 
 def _named(contents: Mapping[str, _Content]) -> dict[VIPKey, NamesOfVIP]:
@@ -489,6 +548,11 @@ def paths_read(source: FileSource) -> list[str]:
     """The files that a source has read, after their directory if it lists one."""
     files = [path for path, content in source._contents.items() if content.digest or content.vips]  # noqa: SLF001
     return list(dict.fromkeys([str(source.path), *files]))
+
+
+def paths_being_written(source: FileSource) -> list[str]:
+    """The files whose change waits for their writer."""
+    return [path for path, content in source._contents.items() if content.open_since is not None]  # noqa: SLF001
 
 
 async def read_again(source: FileSource) -> bool:

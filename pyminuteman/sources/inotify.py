@@ -13,7 +13,7 @@ import ctypes
 import errno
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple, Self
@@ -24,6 +24,7 @@ from pyminuteman._system.libc import libc
 from pyminuteman.sources.base import SourceError
 
 # sys/inotify.h
+IN_MODIFY: Final = 0x2
 IN_ATTRIB: Final = 0x4
 IN_CLOSE_WRITE: Final = 0x8
 IN_MOVED_FROM: Final = 0x40
@@ -137,13 +138,20 @@ class Changes:
 class DirectoryWatch:
     """A watch on a directory, which may be created, deleted or replaced at any time. A context manager.
 
+    Args:
+        directory: The directory's path.
+        follows_writes: Says for which names each write is a change. For the others, only the writer's close is.
+
     Attributes:
+        being_written: Those of these names that have been written to, and not closed since.
         overflows: How often the kernel's queue overflowed.
         unwatched: The error that prevents watching, so that the caller has to poll; otherwise empty.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, follows_writes: Callable[[str], bool] | None = None) -> None:
         self.directory = directory
+        self.being_written: set[str] = set()
+        self._follows_writes = follows_writes
         self.overflows = 0
         self.unwatched = ""
         self._inotify: Inotify | None = None
@@ -179,7 +187,8 @@ class DirectoryWatch:
                 return False
             self._forget()
             if self._inotify is not None:
-                self._inside = self._inotify.add(self.directory, _INSIDE | IN_DELETE_SELF | IN_MOVE_SELF | IN_ONLYDIR)
+                writes = IN_MODIFY if self._follows_writes else 0
+                self._inside = self._inotify.add(self.directory, _INSIDE | writes | IN_DELETE_SELF | IN_MOVE_SELF | IN_ONLYDIR)
                 self._watched = there
         except OSError as error:
             if error.errno not in _HINTS:
@@ -192,6 +201,7 @@ class DirectoryWatch:
         if self._inside >= 0 and self._inotify is not None and self._inside != self._above:
             self._inotify.remove(self._inside)
         self._inside, self._watched = -1, None
+        self.being_written.clear()
 
     async def wait(self, seconds: float, *, quiet_seconds: float = 0.1, most_seconds: float = 1.0) -> Changes:
         """Wait up to ``seconds`` for an event, then collect more.
@@ -206,20 +216,30 @@ class DirectoryWatch:
         end = trio.current_time() + seconds
         while not changes:
             with trio.move_on_at(end) as scope:
-                self._take(await inotify.read(), changes)
+                events = await self._read(inotify)
+                self._take(events, changes)
+                if not events:
+                    await trio.sleep(quiet_seconds)  # a busy log in this directory must not wake us at each of its lines
             if scope.cancelled_caught:
                 return changes
         end = trio.current_time() + most_seconds
-        while True:
-            with trio.move_on_at(min(end, trio.current_time() + quiet_seconds)) as scope:
-                self._take(await inotify.read(), changes)
-            if scope.cancelled_caught:
-                return changes
+        with trio.move_on_after(quiet_seconds) as scope:
+            while True:
+                if events := await self._read(inotify):
+                    self._take(events, changes)
+                    scope.deadline = min(end, trio.current_time() + quiet_seconds)
+        return changes
+
+    async def _read(self, inotify: Inotify) -> list[Event]:
+        """The next events, without the writes that are not followed."""
+        follows = self._follows_writes or (lambda _name: False)
+        return [event for event in await inotify.read() if event.mask != IN_MODIFY or follows(event.name)]
 
     def _take(self, events: list[Event], changes: Changes) -> None:
         for event in events:
             if event.mask & IN_Q_OVERFLOW:
                 self.overflows += 1
+                self.being_written.clear()  # a close may be among the lost events
                 changes.everything = True
             elif event.watch == self._inside and event.name:
                 self._name(event, changes)
@@ -232,13 +252,16 @@ class DirectoryWatch:
                     self._above = -1
                 changes.everything |= event.name in {"", self.directory.name}
 
-    @staticmethod
-    def _name(event: Event, changes: Changes) -> None:
+    def _name(self, event: Event, changes: Changes) -> None:
+        if event.mask & (_WHOLE | _BEGUN_OR_GONE):
+            self.being_written.discard(event.name)
+        elif event.mask & IN_MODIFY and len(self.being_written) < _NAMES_MAX:
+            self.being_written.add(event.name)
         if len(changes.names) >= _NAMES_MAX:
             changes.everything = True
             return
         changes.names.add(event.name)
         if event.mask & _WHOLE:
             changes.whole.add(event.name)
-        elif event.mask & _BEGUN_OR_GONE:
+        elif event.mask & (_BEGUN_OR_GONE | IN_MODIFY):
             changes.whole.discard(event.name)

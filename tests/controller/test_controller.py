@@ -62,6 +62,16 @@ def test_a_refused_edit_of_a_file_is_remembered_in_the_store() -> None:
         own = node.replica.own()
 
 
+def test_a_half_written_vip_does_not_replace_the_claim_from_before_the_restart() -> None:
+    node = Node(own=claimed(on(HERE), on(THERE)))
+    node.begin()
+    whole = SourceState.of([VIP(WEB, (on(HERE),))])
+    half = SourceSnapshot("file", replace(whole, unknown=frozenset({None}), unfinished=frozenset({WEB})))
+    for file, backends in ((half, {HERE, THERE}), (half, {HERE, THERE}), (SourceSnapshot("file", whole), {HERE})):
+        node.say(file)
+        assert node.weights(file).keys() == backends
+
+
 def test_without_earlier_claims_every_kernel_service_may_be_wanted() -> None:
     node = Node()
     node.begin({SERVICE: {}})

@@ -93,7 +93,7 @@ def confined(*words: str, settings: tuple[str, ...] = (), drop_ins: tuple[str, .
 
 
 def test_the_daemons_work_is_permitted_and_nothing_else() -> None:
-    with confined("NET_ADMIN,NET_BIND_SERVICE", settings=("WatchdogSec=12",)) as systemd:
+    with confined("NET_ADMIN,NET_BIND_SERVICE,LEASE", settings=("WatchdogSec=12",)) as systemd:
         systemd.control("start", "minuteman")
         answers = found(systemd)
         assert {name: answers[name] for name in ALLOWED} == dict.fromkeys(ALLOWED, "done")
@@ -128,7 +128,7 @@ def _a_life(systemd: Systemd) -> None:
 def test_other_namespaces_take_a_drop_in() -> None:
     with (
         other_namespace() as path,
-        confined("NET_ADMIN,NET_BIND_SERVICE,SYS_ADMIN", path, drop_ins=("namespaces.conf",)) as systemd,
+        confined("NET_ADMIN,NET_BIND_SERVICE,LEASE,SYS_ADMIN", path, drop_ins=("namespaces.conf",)) as systemd,
     ):
         systemd.control("start", "minuteman")
         answers = found(systemd)
@@ -140,7 +140,7 @@ def test_other_namespaces_take_a_drop_in() -> None:
 
 
 def test_a_daemon_for_one_namespace_needs_no_extra_capability() -> None:
-    with other_namespace() as path, confined("NET_ADMIN,NET_BIND_SERVICE") as systemd:
+    with other_namespace() as path, confined("NET_ADMIN,NET_BIND_SERVICE,LEASE") as systemd:
         name = Path(path).name
         systemd.control("start", f"minuteman@{name}")
         answers = found(systemd, f"minuteman-{name}")
@@ -158,7 +158,7 @@ def test_drop_ins_permit_what_they_are_for() -> None:
         "sysctls.conf": {"sysctl"},
     }
     permitted = set().union(*purposes.values())
-    with confined("NET_ADMIN,NET_RAW,NET_BIND_SERVICE", drop_ins=tuple(purposes)) as systemd:
+    with confined("NET_ADMIN,NET_RAW,NET_BIND_SERVICE,LEASE", drop_ins=tuple(purposes)) as systemd:
         systemd.control("start", "minuteman")
         answers = found(systemd)
         assert (answers["drop"], answers["drop more"]) == ("done", "done")

@@ -52,7 +52,8 @@ def assert_unprivileged(systemd: Systemd) -> None:
     fields = {name: value.split() for name, _, value in (line.partition(":") for line in lines)}
     assert "0" not in fields["Uid"] + fields["Gid"] + fields["Groups"]
     for name in ("CapInh", "CapPrm", "CapEff", "CapBnd"):
-        assert int(fields[name][0], 16) == 1 << Capability.NET_ADMIN | 1 << Capability.NET_BIND_SERVICE, name
+        granted = Capability.NET_ADMIN, Capability.NET_BIND_SERVICE, Capability.LEASE
+        assert int(fields[name][0], 16) == sum(1 << capability for capability in granted), name
     assert fields["NoNewPrivs"] == ["1"]
     assert fields["Seccomp"] == ["2"]
 

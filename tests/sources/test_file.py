@@ -7,6 +7,7 @@ import errno
 import json
 import os
 import shutil
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -416,42 +417,44 @@ async def test_file_size_file_count_and_vip_count_are_limited(tmp_path: Path, mo
 
 
 @pytest.fixture
-def at_first() -> Changes:
-    return Changes(everything=True, names=set(), whole=set())
+def at_first() -> module._Occasion:
+    return module._Occasion(Changes(everything=True, names=set(), whole=set()), (), 0.0, time.time(), is_start=True)
 
 
 def test_a_file_that_goes_after_it_was_listed_is_not_there(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: Changes
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module._Occasion
 ) -> None:
     monkeypatch.setattr(FileSource, "_names", lambda *_: (["gone.toml"], [], False))
-    look = FileSource(tmp_path)._scan(tmp_path, {}, at_first, 0.0)
+    look = FileSource(tmp_path)._scan(tmp_path, {}, at_first)
     assert (look.contents, look.unsettled, look.files_read) == ({}, False, 0)
 
 
-def test_a_directory_that_may_not_be_listed_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: Changes) -> None:
+def test_a_directory_that_may_not_be_listed_says_so(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module._Occasion
+) -> None:
     def refuse(_path: Path) -> None:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
     monkeypatch.setattr(os, "scandir", refuse)  # root, as whom tests may run, may list them all
     with pytest.raises(SourceError) as caught:
-        FileSource(tmp_path)._scan(tmp_path, {}, at_first, 0.0)
+        FileSource(tmp_path)._scan(tmp_path, {}, at_first)
     assert str(caught.value) == f"{tmp_path}: cannot be read: Permission denied"
 
 
 def test_a_file_that_changes_while_it_is_read_is_read_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: Changes
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module._Occasion
 ) -> None:
     path = tmp_path / "a.toml"
     path.write_text(toml("11.0.0.1"))
-    at_first.whole.add(path.name)
+    at_first.changes.whole.add(path.name)
     source = FileSource(tmp_path)
     stamps = iter(range(100))
     monkeypatch.setattr(module, "_stamp", lambda _: (next(stamps),))
-    during = source._scan(tmp_path, {}, at_first, 0.0)
+    during = source._scan(tmp_path, {}, at_first)
     assert during.unsettled
     assert during.again_seconds < 1
     monkeypatch.undo()
-    after = source._scan(tmp_path, during.contents, at_first, 0.0)
+    after = source._scan(tmp_path, during.contents, at_first)
     assert (len(after.contents[str(path)].vips), after.unsettled) == (1, False)
 
 

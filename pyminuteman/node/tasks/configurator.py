@@ -24,7 +24,7 @@ from pyminuteman.membership.security.key_file import KeyEntry, load_key_entries,
 from pyminuteman.node.parts import composition as make
 from pyminuteman.node.tasks import operator_sources
 from pyminuteman.sources.base import Source
-from pyminuteman.sources.file import FileSource, read_again
+from pyminuteman.sources.file import BEING_WRITTEN, FileSource, paths_being_written, read_again
 from pyminuteman.sources.host_names import saved_addresses
 from pyminuteman.sources.host_names.this_host import introduce
 from pyminuteman.vips.policy import Policy
@@ -103,6 +103,8 @@ class Configurator:
                 lines[name] = "its files have changed"
             else:
                 del lines[name]
+            if waiting := paths_being_written(reader):
+                lines[name] = f"{waiting[0]}: {BEING_WRITTEN}"
 
         staying = {source.name for source in prepared.config.sources} - prepared.readers.keys()
         with trio.move_on_after(_READ_SECONDS):

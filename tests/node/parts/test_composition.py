@@ -79,6 +79,8 @@ def test_capabilities_follow_the_configuration(tmp_path: Path, monkeypatch: pyte
     # A process that may bind low ports keeps that right, for the resets of VIPs that it does not know yet.
     held = replace(held, effective=held.effective | 1 << Capability.NET_BIND_SERVICE)
     assert rights_of(configured(tmp_path / "c.toml", nft)) == {Capability.NET_ADMIN, Capability.NET_BIND_SERVICE}
+    held = replace(held, effective=held.effective | 1 << Capability.LEASE)
+    assert Capability.LEASE in rights_of(configured(tmp_path / "c.toml", nft))
 
 
 def test_a_rule_that_names_a_source_limits_its_backends(tmp_path: Path) -> None:
