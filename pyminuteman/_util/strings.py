@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
 NOT_UTF_8: Final = "is not UTF-8 text; save it as UTF-8"
+NOT_ORDINARY: Final = "control characters, line breaks, or marks that change the direction of text"
+UNSAFE_CHARACTERS: Final = r"\u0000-\u001f\u007f-\u009f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f"
+"""Control characters, line breaks, and what changes the direction of text (Unicode Standard Annex 9), as part of a pattern."""
+_UNSAFE: Final = re.compile(rf"[{UNSAFE_CHARACTERS}\ud800-\udfff]")  # JSON can carry a lone surrogate, which cannot be encoded
 _MAX_DIGITS: Final = 20  # of 2**64; int() takes quadratic time, and raises beyond 4,300 digits
 
 
@@ -49,9 +54,17 @@ def duration_text(seconds: float) -> str:
     return f"{minutes} min {rest} s" if minutes else f"{rest} s"
 
 
+def is_ordinary(text: str) -> bool:
+    """Whether a text for people is safe to show.
+
+    ``str.isprintable`` also refuses no-break spaces, the joiners of emoji and Persian, and characters newer than this Python.
+    """
+    return _UNSAFE.search(text) is None
+
+
 def printable(text: str, replacement: str = " ") -> str:
-    """Replace control characters, line breaks included."""
-    return "".join(char if char.isprintable() else replacement for char in text)
+    """Replace the characters that :func:`is_ordinary` refuses."""
+    return _UNSAFE.sub(replacement, text)
 
 
 def trim_url(text: str) -> str:

@@ -15,6 +15,8 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
+from pyminuteman._util.strings import printable
+
 if TYPE_CHECKING:
     from rich.console import Console
     from rich.progress import Progress, TaskID
@@ -31,7 +33,7 @@ def clean(text: str) -> str:
     """Remove line breaks, unencodable characters, and control characters other than tabs."""
     if text.isascii() and text.isprintable():
         return text
-    return "".join(c for c in text if c.isprintable() or c == "\t").encode("utf-8", "replace").decode()
+    return "\t".join(printable(part, "") for part in text.split("\t"))
 
 
 def is_terminal(stream: IO[str]) -> bool:

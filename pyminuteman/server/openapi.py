@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Struct
 
+from pyminuteman._util.strings import UNSAFE_CHARACTERS
 from pyminuteman.api import schema
 from pyminuteman.server.answers import Error
 from pyminuteman.views.vips import LegacyVIP
@@ -20,7 +21,7 @@ _REF: Final = "#/components/schemas/"
 
 GivenReason = Annotated[
     str,
-    schema.described("One line, shown on all nodes.", maxLength=500, pattern=r"^[^\u0000-\u001f\u007f-\u009f\u2028\u2029]*$"),
+    schema.described("One line, shown on all nodes.", maxLength=500, pattern=f"^[^{UNSAFE_CHARACTERS}]*$"),
 ]
 
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Sequence
 from typing import Final
 
-from pyminuteman._util.strings import abbreviate
+from pyminuteman._util.strings import NOT_ORDINARY, abbreviate, is_ordinary
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.node_api import NoSuchThing
 from pyminuteman.controller.operators.overrides import OverrideTarget
@@ -21,7 +20,6 @@ from pyminuteman.vips.resolution import BackendTarget, Resolution
 _TEXT_MAX: Final = 500
 _REASON_MAX: Final = 500
 _BACKEND_HINT: Final = "for example 10.0.0.5:8080, [fd00::5]:8080 or web1:8080"
-_CONTROL_CHARACTERS: Final = re.compile("[\0-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 """Not allowed in reasons, which are printed on terminals."""
 
 
@@ -128,8 +126,10 @@ def find_vip(text: str, observation: Observation) -> VIPKey:
 
 def checked_reason(reason: str) -> str:
     """Return the reason of a drain or a weight, or raise ValueError."""
-    if len(reason) > _REASON_MAX or _CONTROL_CHARACTERS.search(reason):
-        raise ValueError(f"reason is longer than {_REASON_MAX} characters, or has control characters or line breaks")
+    if len(reason) > _REASON_MAX:
+        raise ValueError(f"reason is longer than {_REASON_MAX} characters")
+    if not is_ordinary(reason):
+        raise ValueError(f"reason has {NOT_ORDINARY}")
     return reason
 
 

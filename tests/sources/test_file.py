@@ -418,7 +418,7 @@ async def test_file_size_file_count_and_vip_count_are_limited(tmp_path: Path, mo
 
 @pytest.fixture
 def at_first() -> module._Occasion:
-    return module._Occasion(Changes(everything=True, names=set(), whole=set()), (), 0.0, time.time(), is_start=True)
+    return module._Occasion(Changes(everything=True, names=set(), whole=set()), (), 0.0, time.time(), is_start=True)  # noqa: TID251
 
 
 def test_a_file_that_goes_after_it_was_listed_is_not_there(

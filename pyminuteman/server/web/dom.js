@@ -6,7 +6,7 @@ const DRAWN = new Set(["svg", "g", "path", "circle", "use", "text", "title"]);
 const TEXT_MAX = 500; // as page.py has it
 // Control characters, and marks that turn the direction of writing: seen as a replacement mark rather than obeyed.
 // eslint-disable-next-line no-control-regex
-const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]/g;
+const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f]/g;
 
 // What page.json says, which the page that the server rendered goes by as well.
 const look = JSON.parse(document.body.dataset.look);
