@@ -52,7 +52,7 @@ class Token:
 
 
 def read_token(text: str) -> Token:
-    """Find a token in a text, such as the whole line that ``init`` prints, or one that a mail program has wrapped.
+    """Find a token in a text, such as all that ``init`` prints, or one that a mail program has wrapped.
 
     Raises:
         ConfigurationError: There is none, or it is damaged. The message never quotes it.

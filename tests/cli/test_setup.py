@@ -119,6 +119,10 @@ def test_two_hosts_are_set_up_once(tmp_path):
     assert done.returncode == 0, done.stderr
     for words in ("the private address 10.0.0.1", "from 10.198.0.0/15", "minuteman run --config", "is a secret"):
         assert words in done.stdout
+    assert [line.strip() for line in done.stdout.splitlines() if "mm1-" in line or "minuteman join" in line] == [
+        "minuteman join",
+        read_token(done.stdout).text,
+    ]
     config = load_config(first / "config.toml")
     assert (str(config.node.bind), config.ipvs.managed[0], all_remarks(config)) == ("10.0.0.1:61420", "10.198.0.0/15", ())
 

@@ -98,7 +98,7 @@ def form_cluster(machines: Machines) -> None:
     patience = "".join(f"export MINUTEMAN_{key.replace('.', '_').upper()}={value}; " for key, value in PATIENT_DAEMONS.items())
     token = re.search(r"mm1-[\w-]+", machines.prepare("host1", f"{patience}minuteman init --docker"))
     assert token
-    machines.prepare("host2", f"{patience}minuteman join {token[0]}")
+    machines.prepare("host2", f"{patience}minuteman join <<< {token[0]}")
 
 
 def address_of_vip(machines: Machines) -> str:

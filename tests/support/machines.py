@@ -101,7 +101,7 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
     """Machines on one segment, by name; `words` are put in the place of others in all that documents say of them.
 
     With the root of a `system`, each runs that and not this machine's. If it `boots`, it has its own systemd and no stand-ins.
-    Where a command has ``mm1-...``, the token that was printed last is typed.
+    ``minuteman join`` gets the token that was printed last on its standard input.
     """
 
     def __init__(
@@ -143,7 +143,9 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
             AssertionError: it answers otherwise, or failed.
         """
         shown = tuple(map(self._translated, step.shown))
-        command = self._translated(step.command).replace("mm1-...", self._token)
+        command = self._translated(step.command)
+        if command.startswith("minuteman join"):
+            command += f" <<< '{self._token}'"
         if command == _PANIC:
             self._cluster.take_down([self._numbers[step.machine]])
             return
