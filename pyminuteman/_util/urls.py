@@ -1,4 +1,4 @@
-"""Hides the secrets of a URL: its login and its query. Also hides the arguments of a program. Pure.
+"""Hides the secrets of a URL: its login and its query. Also hides a program's arguments, and misplaced tokens. Pure.
 
 A login ends at the last ``@`` before the first ``/``, ``?`` or ``#`` (RFC 3986, section 3.2). But people paste passwords that
 have these characters. So all that precedes the very last ``@`` is hidden, unless a host plainly comes before it.
@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import re
 from typing import Final
+from urllib.parse import unquote
 
 HIDDEN: Final = "***"
+SECRET_FILE_OPTIONS: Final = frozenset({"token-file", "password-file", "key"})
 _SCHEME: Final = re.compile(r"(?i)\s*(?:[\w.+-]+:\s*(?=https?:|tcp:))?(?:[\w.+-]+:)?//")
 _PATH: Final = re.compile(r"(?i)(?:https?:|unix:)?/(?!/)[^:?]*(?:\?|$)|(?:unix:)?///|\?[a-z-]+=")
 """A place without a host: a path, or only options."""
@@ -44,6 +46,27 @@ def quotable(text: str, *, may_be_vip: bool = True) -> str:
 def hide_arguments(program: str) -> str:
     """A program's path for a message. What follows a blank in it may have been meant as its arguments."""
     return re.sub(r"(?s)(?<=[^\s:])\s.+", " ...", program)
+
+
+def may_be_secret(path: object) -> bool:
+    """Whether a path for a secret's file may be the secret itself. Base64 can begin with a slash, but is padded."""
+    text = str(path)
+    return not text.startswith("/") or text.endswith("=")
+
+
+def file_of(option: str, path: object) -> str:
+    """A secret's file for the message that it cannot be opened."""
+    return f"the file that {option} names" if may_be_secret(path) else str(path)
+
+
+def hide_secret_files(options: str) -> str:
+    """Hide the values among a source's options, ``a=b&c=d``, that may be secrets in place of their files."""
+    shown = []
+    for option in options.split("&"):
+        name, _, value = option.partition("=")
+        is_hidden = name in SECRET_FILE_OPTIONS and value and may_be_secret(unquote(value).strip())
+        shown.append(f"{name}={HIDDEN}" if is_hidden else option)
+    return "&".join(shown)
 
 
 def logins_in(text: str) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from pyminuteman._util.urls import hide_arguments, hide_secrets, logins_in
+from pyminuteman._util.urls import hide_arguments, hide_secret_files, hide_secrets, logins_in
 from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
@@ -60,7 +60,7 @@ def _section(kind: str, table: object) -> dict[str, Any]:
 
 
 def _shown_place(source: SourceConfig) -> str:
-    """A valid source's options only name files with secrets, so they are shown."""
+    """A valid source's options only name files with secrets, so they are shown, unless a secret may stand for its file."""
     kind = kind_of(source.kind)
     if kind.is_path:
         return source.place
@@ -68,7 +68,7 @@ def _shown_place(source: SourceConfig) -> str:
     url, mark, options = rest.partition("#" if kind.is_url else "?")
     if logins_in(rest) != logins_in(url):  # they may be the rest of a password
         return name + colon + hide_secrets(rest)
-    return name + colon + hide_secrets(url) + mark + options
+    return name + colon + hide_secrets(url) + mark + hide_secret_files(options)
 
 
 def _plain(value: Any) -> Any:

@@ -26,6 +26,7 @@ import trio
 from pyminuteman._util.arguments import check_list
 from pyminuteman._util.event_loop import check_trio
 from pyminuteman._util.strings import NOT_UTF_8
+from pyminuteman._util.urls import file_of
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.etcd.errors import (
     EtcdAnswerInvalid,
@@ -96,9 +97,11 @@ class EtcdCredentials:
         """
         try:
             return self.password_file.read_text("utf-8-sig").strip()
-        except (OSError, UnicodeDecodeError) as error:
-            reason = error if isinstance(error, OSError) else f"it {NOT_UTF_8}"  # the decoder's message quotes a byte of it
-            raise EtcdUnavailable(f"the password in {self.password_file} cannot be read: {reason}") from None
+        except OSError as error:
+            shown = file_of("password-file", self.password_file)
+            raise EtcdUnavailable(f"the password in {shown} cannot be read: {error.strerror}") from None
+        except UnicodeDecodeError:  # its message quotes a byte of the password
+            raise EtcdUnavailable(f"the password in {self.password_file} {NOT_UTF_8}") from None
 
 
 class Watch:

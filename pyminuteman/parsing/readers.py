@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from pyminuteman._util.urls import may_be_secret
 from pyminuteman.addresses import PORT_MAX, Endpoint, parse_contact, parse_network
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.parsing import typed
@@ -149,7 +150,9 @@ def path(*, optional: bool = False) -> Reader:
         string: str = _typed(value, place, str).strip()
         if optional and not string:
             return None
-        if not string.startswith("/") or not string.isprintable() or len(string) > _PATH_MAX:
+        is_path = string.startswith("/") and string.isprintable() and len(string) <= _PATH_MAX
+        is_secret = _name(place) in _NEVER_QUOTED and may_be_secret(string)
+        if not is_path or is_secret:
             raise _invalid(place, string, "an absolute path" + (", or empty" if optional else ""))
         return Path(string)
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from pyminuteman._util.urls import hide_secrets
 from pyminuteman.addresses import PORT_MAX, WILDCARDS, is_host_name, parse_address, parse_endpoint
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import IPVSError
@@ -100,8 +101,17 @@ def other_family(key: VIPKey, address: str) -> str:
     return f"{key} and {address} are in different address families: use the backend's {needs} address, or an {has} VIP"
 
 
+def refuse_login(value: object, place: Place, advice: str = "") -> None:
+    """Refuse an address with a login or a query now, because later messages would quote parts of it."""
+    if isinstance(value, str) and ("@" in value or "?" in value):
+        raise Invalid(place, f"{short(hide_secrets(value))} has a login or a query, which an address does not take{advice}")
+
+
 def _table_of(item: object, place: Place) -> Mapping[str, Any]:
+    refuse_login(item, place)
     if isinstance(item, dict):
+        for name in ("address", "agent", "local"):
+            refuse_login(item.get(name), (*place, name))
         return _with_port_apart(as_table(item, place, KEYS), place)
     text = item.strip() if isinstance(item, str) else None
     if text is None or "://" in text or " " in text:

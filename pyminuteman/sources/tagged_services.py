@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
+from pyminuteman._util.urls import quotable
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.document import parse_vip, parse_vip_with, plain_without_backends
@@ -316,7 +317,8 @@ def _settings_in(tags: Iterable[str]) -> Iterator[tuple[str, str]]:
 
 
 def _shown(tag: str) -> str:
-    return f"{TAG_PREFIX}{tag}"[:60]
+    name, equals, value = tag.partition("=")
+    return f"{TAG_PREFIX}{quotable(name)}{equals}{value if name == 'check' else quotable(value)}"[:60]
 
 
 def _with_backends(

@@ -74,7 +74,7 @@ async def test_a_source_that_was_written_down_gives_states(tmp_path: Path) -> No
         ("http://h/#interval=soon", "'soon' is not a number of seconds"),
         ("http://h/#interval=nan", "'nan' is not a number of seconds"),
         ("http://h/#insecure=perhaps", "insecure: 'perhaps' is neither yes nor no"),
-        ("http://h/#token-file=%00", "token-file: '\\x00' is not printable text"),
+        ("http://h/#token-file=%00", "token-file: it is not printable text"),
         (
             "http://h/#zzz=1",
             "option 'zzz': there are ca, cert, deadline, insecure, interval, key, socket, timeout, token-file",
