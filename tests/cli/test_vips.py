@@ -290,7 +290,7 @@ SLIPS: dict[str, tuple[str | bytes, str]] = {
     "empty": ("", "it is empty"),
     "blank": ("\n \n", "it is empty"),
     "another encoding": (four().encode() + b"# caf\xe9\n", "this is not UTF-8 text"),
-    "zeros": (b"\0" * 500, "it has a zero byte"),
+    "zeros": (b"\0" * 500, "this has a zero byte"),
 }
 
 
