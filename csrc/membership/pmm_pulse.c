@@ -158,28 +158,30 @@ static int count_unsent(struct pmm_pulse *p, int error)
 }
 
 /* Call with the lock held; only the counters need it. */
+static int send_datagram(struct pmm_pulse *p, const uint8_t *datagram, size_t size, const struct pmm_endpoint *to)
+{
+	struct sockaddr_storage target;
+	socklen_t target_size = address(p, to, &target);
+
+	if (!target_size)
+		return count_unsent(p, EAFNOSUPPORT);
+	if (sendto(p->socket, datagram, size, MSG_DONTWAIT | MSG_NOSIGNAL, (struct sockaddr *)&target, target_size) < 0)
+		return count_unsent(p, errno);
+	p->counters.sent++;
+	p->counters.bytes_sent += size;
+	return 0;
+}
+
 static int send_payload(struct pmm_pulse *p, const uint8_t *plain, size_t size, const struct pmm_endpoint *to)
 {
 	uint8_t datagram[PMM_DATAGRAM_MAX];
-	struct sockaddr_storage target;
-	socklen_t target_size = address(p, to, &target);
 	int64_t sealed = pmm_ring_seal(p->ring, plain, size, datagram, sizeof(datagram));
-	int error = 0;
 
 	if (sealed == -EIO)
 		count_fault(p);
 	if (sealed < 0)
 		return count_unsent(p, (int)-sealed);
-	if (!target_size)
-		error = EAFNOSUPPORT;
-	else if (sendto(p->socket, datagram, (size_t)sealed, MSG_DONTWAIT | MSG_NOSIGNAL, (struct sockaddr *)&target,
-			target_size) < 0)
-		error = errno;
-	if (error)
-		return count_unsent(p, error);
-	p->counters.sent++;
-	p->counters.bytes_sent += (uint64_t)sealed;
-	return 0;
+	return send_datagram(p, datagram, (size_t)sealed, to);
 }
 
 /* Linux charges a datagram to its socket until it has left the host, and refuses to send once the charge (sk_wmem_alloc, which
@@ -375,6 +377,10 @@ static void take_payload(struct pmm_pulse *p, const struct pmm_opened *opened, c
 			keep_for_loop(p, opened, plain, size, datagram);
 		else if (heard)
 			keep_news(p, link, opened, plain, datagram);
+		return;
+	}
+	if (!known && !pmm_ring_is_understood_by(p->ring, opened->boot)) { /* only the loop can answer 0.10.0 */
+		keep_for_loop(p, opened, plain, size, datagram);
 		return;
 	}
 	if (!message.identity || !answer(p, known ? link : NULL, &message, now)) {
@@ -821,6 +827,16 @@ int pmm_pulse_send(struct pmm_pulse *p, const uint8_t *plain, size_t size, const
 	pmm_message_read(plain, size, &message);
 	pthread_mutex_lock(&p->lock);
 	result = message.is_packet && !has_room_for_packet(p) ? count_unsent(p, ENOBUFS) : send_payload(p, plain, size, to);
+	pthread_mutex_unlock(&p->lock);
+	return result;
+}
+
+int pmm_pulse_send_sealed(struct pmm_pulse *p, const uint8_t *datagram, size_t size, const struct pmm_endpoint *to)
+{
+	int result;
+
+	pthread_mutex_lock(&p->lock);
+	result = send_datagram(p, datagram, size, to);
 	pthread_mutex_unlock(&p->lock);
 	return result;
 }

@@ -67,6 +67,8 @@ uint32_t pmm_ring_take_behind(struct pmm_ring *ring, struct pmm_seen *out, uint3
 int pmm_ring_never_sealed(struct pmm_ring *ring, uint64_t counter, const uint8_t *tail);
 /* Seal under another boot id from now on. The replay windows stay. */
 void pmm_ring_renew(struct pmm_ring *ring, const uint8_t *boot);
+/* Seal with AES-GCM from now on, which nodes of 0.10.0 need, or with AES-SIV again. Both are always opened. */
+void pmm_ring_use_gcm(struct pmm_ring *ring, int is_used);
 void pmm_ring_counters(struct pmm_ring *ring, uint64_t *counters); /* writes PMM_FORGOTTEN + 1 values */
 /* Write the cause of the last -EIO or PMM_FAILED, as a text that ends in a zero. */
 void pmm_ring_failure(struct pmm_ring *ring, char *out, size_t room);
@@ -232,6 +234,8 @@ void pmm_pulse_forget(struct pmm_pulse *p, const uint8_t *node);
 
 /* Seal and send: 0 or a negative errno. -ENOBUFS: it is a program's packet, and their share of the socket is full. */
 int pmm_pulse_send(struct pmm_pulse *p, const uint8_t *plain, size_t size, const struct pmm_endpoint *to);
+/* Send a datagram that is sealed already. Only 0.10.0 needs it. */
+int pmm_pulse_send_sealed(struct pmm_pulse *p, const uint8_t *datagram, size_t size, const struct pmm_endpoint *to);
 /* Dequeue an event and reset the watchdog. Returns the size of its payload, written to `out`, or -EAGAIN if there is none. */
 int64_t pmm_pulse_take(struct pmm_pulse *p, struct pmm_event *event, uint8_t *out, size_t room);
 void pmm_pulse_count(struct pmm_pulse *p, struct pmm_pulse_counters *out);

@@ -2,8 +2,9 @@
  * Sealing and opening datagrams: a port of sealing.py, with the same cipher and library (libcrypto). The layouts are in
  * docs/internals/wire.md.
  *
- * Nonces (NIST SP 800-38D section 8.2.1, the deterministic construction): keys are derived for each process from the 12 random
- * bytes that name it, so its counter alone makes a nonce unique. That counter is here and nowhere else. */
+ * The cipher is AES-SIV. The ring also opens AES-GCM, and seals with it on request, for nodes of 0.10.0. Its keys are derived
+ * for each process from the boot id, so the counter alone makes a nonce unique (NIST SP 800-38D section 8.2.1). That counter is
+ * here and nowhere else. */
 #include "pmm_pulse_internal.h"
 
 #include <openssl/err.h>
@@ -12,20 +13,27 @@
 #include <stdio.h>
 
 enum {
-	SEALED = 0xa1, /* first byte of a datagram */
+	SEALED_SIV = 0xa5, /* first byte of a datagram */
+	SEALED_GCM = 0xa1, /* for 0.10.0 */
 	PLAIN = 0xb1,
 	SEALED_HEADER = 25, /* form, key, boot, counter */
 	PLAIN_HEADER = 29,  /* form, cluster, boot, counter */
-	TAG = 16,
+	TAG = PMM_TAG_SIZE,
+	HASH = 32, /* SHA-256 */
 	KEYS_MAX = 16,
 	CLUSTER_MAX = 64,
-	CIPHERS_MAX = 64, /* LRU cache of subkeys */
+	CIPHERS_MAX = 64, /* LRU cache of AES-GCM's subkeys */
 	SENT_MAX = 1024   /* our last datagrams, as many as a replay window spans */
 };
 
 static const uint64_t COUNTER_MAX = 1ull << 48;
-static const char LABEL[] = "pyminuteman datagram"; /* with its zero */
+static const char SIV_LABEL[] = "pyminuteman siv datagram"; /* each with its zero */
+static const char GCM_LABEL[] = "pyminuteman datagram";
+static const uint8_t SIV_MARK[] = { 0xa5, 's', 'i', 'v' }; /* as sealing.py has it, for 0.10.0 */
 
+_Static_assert(SEALED_HEADER + CLUSTER_MAX <= PMM_SIGNED_MAX, "the associated data must fit");
+
+/* A subkey of AES-GCM, for 0.10.0. */
 struct cipher {
 	EVP_CIPHER_CTX *context;
 	uint8_t key[PMM_KEY_ID_SIZE];
@@ -48,6 +56,8 @@ struct pmm_ring {
 	struct sent sent[SENT_MAX]; /* by counter modulo SENT_MAX */
 	struct pmm_key keys[KEYS_MAX];
 	uint32_t key_count;
+	struct pmm_siv *sivs[KEYS_MAX]; /* of each key, made at its first use */
+	bool uses_gcm;
 	struct cipher own;
 	struct cipher ciphers[CIPHERS_MAX];
 	uint64_t uses;
@@ -92,14 +102,25 @@ static void forget_ciphers(struct pmm_ring *ring)
 	memset(ring->ciphers, 0, sizeof(ring->ciphers));
 }
 
+static void forget_keys(struct pmm_ring *ring)
+{
+	int i;
+
+	for (i = 0; i < KEYS_MAX; i++) {
+		pmm_siv_free(ring->sivs[i]);
+		ring->sivs[i] = NULL;
+	}
+	forget_ciphers(ring);
+	OPENSSL_cleanse(ring->keys, sizeof(ring->keys));
+}
+
 void pmm_ring_free(struct pmm_ring *ring)
 {
 	if (!ring)
 		return;
-	forget_ciphers(ring);
+	forget_keys(ring);
 	pmm_windows_free(ring->windows);
 	pthread_mutex_destroy(&ring->lock);
-	OPENSSL_cleanse(ring->keys, sizeof(ring->keys));
 	free(ring);
 }
 
@@ -108,11 +129,10 @@ int pmm_ring_keys(struct pmm_ring *ring, const struct pmm_key *keys, uint32_t co
 	if (count > KEYS_MAX)
 		return -EINVAL;
 	pthread_mutex_lock(&ring->lock);
-	OPENSSL_cleanse(ring->keys, sizeof(ring->keys));
+	forget_keys(ring); /* keys change once in months */
 	if (count)
 		memcpy(ring->keys, keys, count * sizeof(*keys));
 	ring->key_count = count;
-	forget_ciphers(ring); /* keys change once in months */
 	pthread_mutex_unlock(&ring->lock);
 	return 0;
 }
@@ -131,23 +151,62 @@ static int fail(struct pmm_ring *ring, int result)
 	return result;
 }
 
-/* HKDF-SHA256 (RFC 5869) of one block, which is all that a key takes. */
+/* HKDF-SHA256 (RFC 5869) of whole blocks. Its info is one of the labels above, and the cluster's name. */
+static bool hkdf(struct pmm_ring *ring, const struct pmm_key *key, const uint8_t *salt, int salt_size, const char *label,
+		 uint8_t *out, size_t size)
+{
+	uint8_t extracted[HASH], input[HASH + sizeof(SIV_LABEL) + CLUSTER_MAX + 1]; /* the last block, the info, a number */
+	size_t label_size = strlen(label) + 1, end = HASH + label_size + ring->cluster_size, at;
+	bool done = HMAC(EVP_sha256(), salt, salt_size, key->secret, sizeof(key->secret), extracted, NULL);
+
+	memcpy(input + HASH, label, label_size);
+	memcpy(input + HASH + label_size, ring->cluster, ring->cluster_size);
+	for (at = 0; done && at < size; at += HASH) {
+		size_t start = at ? 0 : HASH; /* the first block has none before it */
+
+		input[end] = (uint8_t)(1 + at / HASH);
+		done = HMAC(EVP_sha256(), extracted, HASH, input + start, end + 1 - start, out + at, NULL);
+		if (done)
+			memcpy(input, out + at, HASH);
+	}
+	OPENSSL_cleanse(extracted, sizeof(extracted));
+	OPENSSL_cleanse(input, sizeof(input));
+	return done;
+}
+
+/* The cipher of one of the ring's keys; NULL if libcrypto fails. */
+static struct pmm_siv *siv_of(struct pmm_ring *ring, const struct pmm_key *key)
+{
+	static const uint8_t no_salt[HASH]; /* zeros (RFC 5869 section 2.2) */
+	struct pmm_siv **siv = &ring->sivs[key - ring->keys];
+	uint8_t subkey[PMM_SIV_KEY_SIZE];
+
+	if (*siv)
+		return *siv;
+	if (hkdf(ring, key, no_salt, HASH, SIV_LABEL, subkey, sizeof(subkey)))
+		*siv = pmm_siv_new(subkey);
+	OPENSSL_cleanse(subkey, sizeof(subkey));
+	return *siv;
+}
+
+/* Write the data that is authenticated beside the payload, which is the header and the cluster's name. Returns its size. */
+static size_t put_signed(const struct pmm_ring *ring, const uint8_t *header, uint8_t *out)
+{
+	memcpy(out, header, SEALED_HEADER);
+	memcpy(out + SEALED_HEADER, ring->cluster, ring->cluster_size);
+	return SEALED_HEADER + ring->cluster_size;
+}
+
+/* The subkey of AES-GCM for a process, for 0.10.0. */
 static bool derive(struct pmm_ring *ring, const struct pmm_key *key, const uint8_t *boot, struct cipher *cipher)
 {
-	uint8_t extracted[32], expanded[32], info[sizeof(LABEL) + CLUSTER_MAX + 1];
-	size_t size = sizeof(LABEL);
+	uint8_t subkey[HASH];
 	bool done;
 
-	memcpy(info, LABEL, size);
-	memcpy(info + size, ring->cluster, ring->cluster_size);
-	size += ring->cluster_size;
-	info[size++] = 1;
 	cipher->context = EVP_CIPHER_CTX_new();
-	done = cipher->context && HMAC(EVP_sha256(), boot, PMM_BOOT_SIZE, key->secret, 32, extracted, NULL) &&
-	       HMAC(EVP_sha256(), extracted, 32, info, size, expanded, NULL) &&
-	       EVP_CipherInit_ex(cipher->context, EVP_aes_256_gcm(), NULL, expanded, NULL, cipher == &ring->own);
-	OPENSSL_cleanse(extracted, sizeof(extracted));
-	OPENSSL_cleanse(expanded, sizeof(expanded));
+	done = cipher->context && hkdf(ring, key, boot, PMM_BOOT_SIZE, GCM_LABEL, subkey, sizeof(subkey)) &&
+	       EVP_CipherInit_ex(cipher->context, EVP_aes_256_gcm(), NULL, subkey, NULL, cipher == &ring->own);
+	OPENSSL_cleanse(subkey, sizeof(subkey));
 	if (!done) {
 		EVP_CIPHER_CTX_free(cipher->context);
 		cipher->context = NULL;
@@ -176,7 +235,7 @@ static uint64_t get_counter(const uint8_t *in)
 	return counter;
 }
 
-/* The nonce, and the data that is authenticated beside the payload: the header and the cluster's name. */
+/* Give AES-GCM its nonce and its associated data, for 0.10.0. */
 static bool prepare(struct pmm_ring *ring, struct cipher *cipher, const uint8_t *header, int encrypt)
 {
 	uint8_t nonce[12] = { 0 };
@@ -188,17 +247,45 @@ static bool prepare(struct pmm_ring *ring, struct cipher *cipher, const uint8_t 
 	       EVP_CipherUpdate(cipher->context, NULL, &size, ring->cluster, (int)ring->cluster_size);
 }
 
+/* Both ciphers write behind the header that `out` has. */
+static bool seal_siv(struct pmm_ring *ring, const uint8_t *plain, size_t size, uint8_t *out)
+{
+	struct pmm_siv *siv = siv_of(ring, &ring->keys[0]);
+	uint8_t sign[PMM_SIGNED_MAX];
+
+	return siv && pmm_siv_seal(siv, sign, put_signed(ring, out, sign), plain, size, out + SEALED_HEADER);
+}
+
+/* For 0.10.0. */
+static bool seal_gcm(struct pmm_ring *ring, const uint8_t *plain, size_t size, uint8_t *out)
+{
+	uint8_t *at = out + SEALED_HEADER;
+	int written, more;
+
+	if (!ring->own.context && !derive(ring, &ring->keys[0], ring->boot, &ring->own))
+		return false;
+	return prepare(ring, &ring->own, out, 1) && EVP_CipherUpdate(ring->own.context, at, &written, plain, (int)size) &&
+	       EVP_CipherFinal_ex(ring->own.context, at + written, &more) &&
+	       EVP_CIPHER_CTX_ctrl(ring->own.context, EVP_CTRL_AEAD_GET_TAG, TAG, at + size) > 0;
+}
+
+static uint8_t form(const struct pmm_ring *ring)
+{
+	if (!ring->sealed)
+		return PLAIN;
+	return ring->uses_gcm ? SEALED_GCM : SEALED_SIV;
+}
+
 static int64_t seal(struct pmm_ring *ring, const uint8_t *plain, size_t size, uint8_t *out, size_t room)
 {
 	size_t header = ring->sealed ? SEALED_HEADER : PLAIN_HEADER;
-	int written, more;
 	uint8_t *at = out;
 
 	if (size > room || room - size < header + (ring->sealed ? TAG : 0))
 		return -EMSGSIZE;
 	if (ring->next > COUNTER_MAX)
 		return -EOVERFLOW;
-	*at++ = ring->sealed ? SEALED : PLAIN;
+	*at++ = form(ring);
 	memcpy(at, ring->sealed ? ring->keys[0].id : ring->cluster, ring->sealed ? PMM_KEY_ID_SIZE : 8);
 	at += ring->sealed ? PMM_KEY_ID_SIZE : 8;
 	memcpy(at, ring->boot, PMM_BOOT_SIZE);
@@ -210,11 +297,7 @@ static int64_t seal(struct pmm_ring *ring, const uint8_t *plain, size_t size, ui
 	}
 	if (!ring->key_count)
 		return -ENOKEY;
-	if (!ring->own.context && !derive(ring, &ring->keys[0], ring->boot, &ring->own))
-		return fail(ring, -EIO);
-	if (!prepare(ring, &ring->own, out, 1) || !EVP_CipherUpdate(ring->own.context, at, &written, plain, (int)size) ||
-	    !EVP_CipherFinal_ex(ring->own.context, at + written, &more) ||
-	    EVP_CIPHER_CTX_ctrl(ring->own.context, EVP_CTRL_AEAD_GET_TAG, TAG, at + size) <= 0)
+	if (!(ring->uses_gcm ? seal_gcm : seal_siv)(ring, plain, size, out))
 		return fail(ring, -EIO);
 	return (int64_t)(header + size + TAG);
 }
@@ -253,6 +336,23 @@ void pmm_ring_renew(struct pmm_ring *ring, const uint8_t *boot)
 	memcpy(ring->boot, boot, PMM_BOOT_SIZE);
 	forget_ciphers(ring); /* our own was derived from the old boot id */
 	pthread_mutex_unlock(&ring->lock);
+}
+
+void pmm_ring_use_gcm(struct pmm_ring *ring, int is_used)
+{
+	pthread_mutex_lock(&ring->lock);
+	ring->uses_gcm = is_used;
+	pthread_mutex_unlock(&ring->lock);
+}
+
+bool pmm_ring_is_understood_by(struct pmm_ring *ring, const uint8_t *boot)
+{
+	bool seals_siv;
+
+	pthread_mutex_lock(&ring->lock);
+	seals_siv = form(ring) == SEALED_SIV;
+	pthread_mutex_unlock(&ring->lock);
+	return !seals_siv || !memcmp(boot + PMM_BOOT_SIZE - sizeof(SIV_MARK), SIV_MARK, sizeof(SIV_MARK));
 }
 
 static struct cipher *find_cipher(struct pmm_ring *ring, const struct pmm_key *key, const uint8_t *boot)
@@ -308,14 +408,46 @@ static int refusal(struct pmm_ring *ring, const uint8_t *boot, uint64_t counter)
 	return pmm_windows_refusal(ring->windows, boot, counter);
 }
 
+/* Both ciphers take the size of the payload, and return 0 or a negated pmm_refusal. */
+static int open_siv(struct pmm_ring *ring, const struct pmm_key *key, const uint8_t *sealed, size_t size, uint8_t *out)
+{
+	struct pmm_siv *siv = siv_of(ring, key);
+	uint8_t sign[PMM_SIGNED_MAX];
+	int reason = PMM_FAILED;
+
+	if (siv)
+		reason = pmm_siv_open(siv, sign, put_signed(ring, sealed, sign), sealed + SEALED_HEADER, size, out);
+	return reason == PMM_FAILED ? fail(ring, -PMM_FAILED) : -reason;
+}
+
+/* For 0.10.0. */
+static int open_gcm(struct pmm_ring *ring, const struct pmm_key *key, const uint8_t *sealed, size_t size, uint8_t *out)
+{
+	const uint8_t *boot = sealed + 1 + PMM_KEY_ID_SIZE;
+	struct cipher *cipher = find_cipher(ring, key, boot), fresh = { 0 };
+	int reason;
+
+	if (!cipher && !derive(ring, key, boot, &fresh))
+		return fail(ring, -PMM_FAILED);
+	reason = decrypt(ring, cipher ? cipher : &fresh, sealed, size, out);
+	if (reason) {
+		if (!cipher)
+			EVP_CIPHER_CTX_free(fresh.context);
+		return reason;
+	}
+	if (!cipher) /* only after authentication, so that forgeries cannot evict entries */
+		cipher = keep_cipher(ring, &fresh);
+	cipher->used = ++ring->uses;
+	return 0;
+}
+
 /* Returns the size of the payload, or a negated pmm_refusal. */
 static int64_t open_sealed(struct pmm_ring *ring, const uint8_t *sealed, size_t size, uint8_t *out, struct pmm_opened *opened)
 {
 	const struct pmm_key *key = ring->keys, *end = ring->keys + ring->key_count;
-	struct cipher *cipher, fresh = { 0 };
 	int reason;
 
-	if (sealed[0] != SEALED)
+	if (sealed[0] != SEALED_SIV && sealed[0] != SEALED_GCM)
 		return -PMM_FORMAT;
 	while (key < end && memcmp(key->id, sealed + 1, PMM_KEY_ID_SIZE))
 		key++;
@@ -328,19 +460,8 @@ static int64_t open_sealed(struct pmm_ring *ring, const uint8_t *sealed, size_t 
 	if (reason)
 		return -reason;
 	size -= SEALED_HEADER + TAG;
-	cipher = find_cipher(ring, key, opened->boot);
-	if (!cipher && !derive(ring, key, opened->boot, &fresh))
-		return fail(ring, -PMM_FAILED);
-	reason = decrypt(ring, cipher ? cipher : &fresh, sealed, size, out);
-	if (reason) {
-		if (!cipher)
-			EVP_CIPHER_CTX_free(fresh.context);
-		return reason;
-	}
-	if (!cipher) /* only after authentication, so that forgeries cannot evict entries */
-		cipher = keep_cipher(ring, &fresh);
-	cipher->used = ++ring->uses;
-	return (int64_t)size;
+	reason = (sealed[0] == SEALED_GCM ? open_gcm : open_siv)(ring, key, sealed, size, out);
+	return reason ? reason : (int64_t)size;
 }
 
 static int64_t open_plain(struct pmm_ring *ring, const uint8_t *sealed, size_t size, uint8_t *out, struct pmm_opened *opened)

@@ -30,6 +30,32 @@ static void read_again(const uint8_t *payload, size_t size, const struct pmm_mes
 		abort();
 }
 
+/* Under either cipher, noise is refused, and so is a datagram with one wrong bit. What is sealed opens as it was. */
+static void seal_with_a_key(const uint8_t *data, size_t size)
+{
+	static const uint8_t ours[PMM_BOOT_SIZE] = "ours", theirs[PMM_BOOT_SIZE] = "theirs", cluster[] = "fuzzing";
+	static const struct pmm_key key = { .id = "key", .secret = "no secret" };
+	static struct pmm_ring *sender, *receiver; /* kept, because setting up a cipher would take most of the time */
+	uint8_t datagram[PMM_DATAGRAM_MAX], plain[PMM_DATAGRAM_MAX];
+	struct pmm_opened opened;
+	size_t sealed, wrong;
+
+	if (!sender && (pmm_ring_new(&sender, 1, theirs, 1, 4, cluster, 7) || pmm_ring_keys(sender, &key, 1) ||
+			pmm_ring_new(&receiver, 1, ours, 1, 4, cluster, 7) || pmm_ring_keys(receiver, &key, 1)))
+		abort();
+	if (pmm_ring_open(receiver, data, size, plain, sizeof(plain), &opened) >= 0)
+		abort();
+	pmm_ring_use_gcm(sender, size && data[0] & 2);
+	sealed = (size_t)pmm_ring_seal(sender, data, size, datagram, sizeof(datagram));
+	wrong = size ? data[size - 1] % sealed : sealed - 1;
+	datagram[wrong] ^= 4;
+	if (pmm_ring_open(receiver, datagram, sealed, plain, sizeof(plain), &opened) >= 0)
+		abort();
+	datagram[wrong] ^= 4;
+	if (pmm_ring_open(receiver, datagram, sealed, plain, sizeof(plain), &opened) != (int64_t)size || memcmp(plain, data, size))
+		abort();
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
 	static const uint8_t cluster[8] = "fuzzing", ours[PMM_BOOT_SIZE] = "ours", theirs[PMM_BOOT_SIZE] = "theirs";
@@ -51,6 +77,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	if (size > 4096 || pmm_ring_new(&sender, 0, theirs, 1, 4, cluster, 8) ||
 	    pmm_ring_new(&receiver, 0, ours, 1, 4, cluster, 8) || pmm_detector_new(&detector, &options, 1))
 		abort();
+	seal_with_a_key(data, size);
 	pmm_ring_open(receiver, data, size, plain, sizeof(plain), &opened); /* noise */
 	sealed = pmm_ring_seal(sender, data, size, datagram, sizeof(datagram));
 	length = pmm_ring_open(receiver, datagram, (size_t)sealed, plain, sizeof(plain), &opened);

@@ -354,6 +354,10 @@ class Pulse:
         if result == -errno.ENOBUFS:
             self.on_full()
 
+    def send_sealed(self, datagram: bytes, to: Endpoint) -> None:
+        self._home.check(LocalProtocolError)
+        lib.pmm_pulse_send_sealed(self._pulse, datagram, len(datagram), _endpoints([to]))
+
     def follow(self, node: MembershipNode, now: float) -> None:
         """Pass changes of the node's state to the thread: our identity, the table hash, and each neighbour's helpers."""
         if node.has_left:

@@ -7,6 +7,7 @@ Pure except for the entropy source, which is injectable. The driver moves bytes,
    that sends anything else gets no reply.
 3. A frame is four bytes of length, then sealed bytes. Each direction has a key derived from both sides' random bytes, so a
    frame from another connection fails authentication. So does a stream with repeated, missing or reordered frames.
+4. The whole stream uses the cipher that has sealed the client's hello.
 
 =========  ==================  =========================================  ====================
  role       state               takes                                      becomes
@@ -30,7 +31,7 @@ from cryptography.exceptions import InvalidTag
 from pyminuteman.membership.codec import STREAM_MAX_BYTES
 from pyminuteman.membership.errors import LocalProtocolError, RemoteProtocolError
 from pyminuteman.membership.security.keyring import Cipher, Ring
-from pyminuteman.membership.security.sealing import BOOT_BYTES
+from pyminuteman.membership.security.sealing import BOOT_BYTES, SIV_BIT
 
 _RANDOM_BYTES: Final = 16
 _LENGTH: Final = Struct(">I")
@@ -82,6 +83,7 @@ class StreamSession:
         self._server: Final = server
         self._random: Final = entropy(_RANDOM_BYTES)
         self._key_id = b""
+        self._uses_gcm = False  # for 0.10.0
         self._hello = bytearray()
         self._hello_size: Final = (
             ring.hello_overhead + _RANDOM_BYTES if server else BOOT_BYTES + _RANDOM_BYTES + ring.stream_tag_bytes
@@ -104,6 +106,7 @@ class StreamSession:
         if self._server or self._key_id or self._failed:
             raise LocalProtocolError("only a client sends this hello, and only once")
         self._key_id, hello = self._ring.seal_hello(self._random)
+        self._uses_gcm = not hello[0] & SIV_BIT
         return hello
 
     def feed(self, data: bytes) -> bytes:
@@ -180,7 +183,8 @@ class StreamSession:
         if opened is None:
             raise RemoteProtocolError("a hello that fails authentication")
         self.peer_boot = opened.boot
-        self._opening, sealing = self._ring.stream_ciphers(opened.key_id, opened.plain + self._random)
+        self._uses_gcm = not self._hello[0] & SIV_BIT
+        self._opening, sealing = self._ring.stream_ciphers(opened.key_id, opened.plain + self._random, gcm=self._uses_gcm)
         self._sealing = sealing
         # Frame 0: its tag shows that we hold the key, and have read the client's random bytes.
         return self._ring.boot + self._random + sealing.encrypt(_NONCE.pack(0), b"", self._ring.boot)
@@ -191,7 +195,7 @@ class StreamSession:
             bytes(self._hello[BOOT_BYTES : BOOT_BYTES + _RANDOM_BYTES]),
             bytes(self._hello[BOOT_BYTES + _RANDOM_BYTES :]),
         )
-        sealing, opening = self._ring.stream_ciphers(self._key_id, self._random + random)
+        sealing, opening = self._ring.stream_ciphers(self._key_id, self._random + random, gcm=self._uses_gcm)
         try:
             opening.decrypt(_NONCE.pack(0), tag, boot)
         except InvalidTag:

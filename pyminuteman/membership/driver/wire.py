@@ -70,6 +70,9 @@ class Wire(Protocol):
     def send(self, plain: bytes, to: Endpoint) -> None:
         """Seal and send, or drop and count."""
 
+    def send_sealed(self, datagram: bytes, to: Endpoint) -> None:
+        """Send what is sealed already, or drop and count. Only 0.10.0 needs it."""
+
 
 class SealedTransport:
     """A :class:`Wire` made of a transport and a keyring. It owns neither. ``fault`` is told when libcrypto fails."""
@@ -102,3 +105,6 @@ class SealedTransport:
         except CIPHER_ERRORS as error:
             self.counters.refuse("EIO")  # as the pulse counts it
             self._fault(error)
+
+    def send_sealed(self, datagram: bytes, to: Endpoint) -> None:
+        self._transport.send(datagram, to)

@@ -12,7 +12,7 @@ _TEXT: Final = b"a test of the cipher"
 
 
 def check_cipher(ring: Ring, *, native: bool) -> None:
-    """Seal and open one datagram, if ``ring`` has keys. A key of its own keeps the ring's nonces and counters unchanged.
+    """Seal and open a datagram with each cipher, if ``ring`` has keys. A key of its own keeps the ring's counters unchanged.
 
     The C module (``native``) and the package ``cryptography`` may each have their own libcrypto, so each needs a check.
 
@@ -27,8 +27,10 @@ def check_cipher(ring: Ring, *, native: bool) -> None:
         if native:
             sender.native()
             receiver.native()
-        opened = receiver.open(sender.seal(_TEXT))
+        with_siv = receiver.open(sender.seal(_TEXT))
+        sender.use_gcm(is_used=True)  # for 0.10.0
+        with_gcm = receiver.open(sender.seal(_TEXT))
     except (*CIPHER_ERRORS, ValueError) as error:  # hmac, which makes the key's id, raises ValueError
         raise MembershipError(cipher_failure(str(error))) from error
-    if opened is None or opened.plain != _TEXT:
+    if any(opened is None or opened.plain != _TEXT for opened in (with_siv, with_gcm)):
         raise MembershipError(cipher_failure("it cannot open what it has sealed"))

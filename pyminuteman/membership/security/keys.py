@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from pyminuteman.membership.errors import KeyringError
+from pyminuteman.membership.security.siv import SIV, SIV_KEY_BYTES
 
 KEY_ID_BYTES: Final = 4
 """Among 16 keys, the odds of two equal ids are 1 in 36 million. The second key is then refused."""
@@ -24,7 +25,7 @@ _ID_LABEL: Final = b"pyminuteman key id"
 
 
 class Key:
-    """A secret that the nodes of a cluster share: 256 bits for AES-256-GCM.
+    """A secret that the nodes of a cluster share: 256 bits, from which the keys of the ciphers are derived.
 
     Neither ``str`` nor ``repr`` shows it.
 
@@ -69,9 +70,21 @@ class Key:
         """Id and secret, for the C module that seals datagrams. Never log it."""
         return self.id + self._secret
 
+    def derive_siv(self, salt: bytes, info: bytes) -> SIV:
+        """Internal. Derive a subkey and return its cipher. Takes ten microseconds."""
+        return SIV(self._subkey(salt, info, SIV_KEY_BYTES))
+
     def derive(self, salt: bytes, info: bytes) -> AESGCM:
-        """Derive a subkey with HKDF-SHA256 (RFC 5869) and return its cipher. Takes ten microseconds."""
-        return AESGCM(HKDF(SHA256(), _SECRET_BYTES, salt, info).derive(self._secret))
+        """Derive a subkey and return its cipher of 0.10.0. Takes ten microseconds."""
+        return AESGCM(self._subkey(salt, info, _SECRET_BYTES))
+
+    def digest(self, info: bytes, data: bytes) -> bytes:
+        """Internal. A hash that only holders of the key can make: HMAC-SHA256 under a subkey. Only 0.10.0 needs it."""
+        return hmac.digest(self._subkey(b"", info, _SECRET_BYTES), data, "sha256")
+
+    def _subkey(self, salt: bytes, info: bytes, size: int) -> bytes:
+        """HKDF-SHA256 (RFC 5869). Each use has an ``info`` of its own, because a short subkey is the start of a long one."""
+        return HKDF(SHA256(), size, salt or None, info).derive(self._secret)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Key) and hmac.compare_digest(self._secret, other._secret)

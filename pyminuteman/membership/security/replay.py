@@ -12,7 +12,7 @@ from typing import ClassVar, Final, NamedTuple
 WINDOW: Final = 1024
 """Counters that a window spans. UDP reorders by only a few, but the sender may use hundreds for other peers in between."""
 TAIL_BYTES: Final = 16
-"""The end of a message tells it from another one with the same counter. With a key, these bytes are its tag."""
+"""The end of a message tells it from another one with the same counter. With a key, these bytes depend on all of it."""
 BEHIND_MAX: Final = 16
 """Senders that can be noted as behind at a time. A further one is noted at its next message, once there is room."""
 

@@ -293,7 +293,7 @@ async def test_the_writes_after_a_rollback_replace_those_of_the_lost_time(
             await cluster.write(host, backend=b"later")
             await trio.sleep(10)
             assert rollbacks_in(caplog) == 1
-            assert "change the cluster's key" in caplog.text
+            assert "change the cluster's key" not in caplog.text
             assert {other.membership.me.epoch for other in cluster.others} == {EPOCH}
 
 
@@ -323,7 +323,7 @@ async def test_a_snapshot_may_be_older_than_a_restart(monkeypatch: pytest.Monkey
             await cluster.write(host, backend=b"restored")
             await trio.sleep(10)
             assert host.membership.me.epoch > EPOCH + 500
-            assert host.ring.boot != restored(12), "it would go on reusing nonces"
+            assert not host.ring.boot.startswith(restored(8)), "it would go on repeating counters"
 
 
 @pytest.mark.heavy

@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Callable
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ from pyminuteman.membership.codec import STREAM_MAX_BYTES
 from pyminuteman.membership.driver.stream_session import FrameReader, StreamSession
 from pyminuteman.membership.errors import LocalProtocolError, RemoteProtocolError
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing
+from tests.membership.security.recipes import siv_key
 
 A, B = Key(b"a" * 32), Key(b"b" * 32)
 Ring = Keyring | PlainRing
@@ -27,7 +29,14 @@ def plain_ring() -> PlainRing:
     return PlainRing(cluster="test")
 
 
-both = pytest.mark.parametrize("ring", [sealed_ring, plain_ring])
+def gcm_ring() -> Keyring:
+    """A ring that seals for members of 0.10.0."""
+    ring = sealed_ring()
+    ring.use_gcm(is_used=True)
+    return ring
+
+
+both = pytest.mark.parametrize("ring", [sealed_ring, gcm_ring, plain_ring])
 
 
 def ends(ring: Make) -> tuple[StreamSession, StreamSession]:
@@ -176,9 +185,11 @@ def test_a_node_does_not_talk_to_itself(ring: Make) -> None:
     assert own.counters["reflected"] == 1
 
 
-def repeatable_client() -> tuple[StreamSession, bytes]:
+def repeatable_client(*, gcm: bool = False) -> tuple[StreamSession, bytes]:
     """A client that has sent its hello, and that hello. It is the same each time, so one answer fits all such clients."""
-    client = StreamSession(Keyring([A], cluster="test", boot=b"c" * 12), server=False, entropy=lambda size: b"r" * size)
+    ring = Keyring([A], cluster="test", boot=b"c" * 12)
+    ring.use_gcm(is_used=gcm)
+    client = StreamSession(ring, server=False, entropy=lambda size: b"r" * size)
     return client, client.client_hello()
 
 
@@ -215,8 +226,8 @@ def test_an_answer_fits_only_the_hello_that_it_was_made_for() -> None:
 def answer_made_with(key: Key) -> bytes:
     """The answer to the repeatable client, by the recipe of docs/internals/wire.md."""
     boot, random = b"s" * 12, b"t" * 16
-    cipher = key.derive(b"r" * 16 + random, b"pyminuteman stream from server\0test")
-    return boot + random + cipher.encrypt(bytes(12), b"", boot)
+    cipher = AESSIV(siv_key(key, b"r" * 16 + random, b"pyminuteman siv stream from server\0test"))
+    return boot + random + cipher.encrypt(bytes(12) + boot, None)[:16]
 
 
 def test_a_client_notices_a_server_without_the_key() -> None:
@@ -230,14 +241,44 @@ def test_a_client_notices_a_server_without_the_key() -> None:
 def test_hellos_and_frames_are_sealed_as_the_document_says() -> None:
     """Two ends that share a mistake, such as a repeated nonce, would still understand each other."""
     client, hello = repeatable_client()
+    header = b"\xa6" + A.id + b"c" * 12 + (1).to_bytes(8)
+    cipher = AESSIV(siv_key(A, b"", b"pyminuteman siv hello\0test"))
+    assert hello == header + cipher.encrypt(b"r" * 16, [header + b"test"])
+    client.feed(answer_made_with(A))
+    cipher = AESSIV(siv_key(A, b"r" * 16 + b"t" * 16, b"pyminuteman siv stream from client\0test"))
+    for number in (1, 2):
+        sealed = cipher.encrypt(b"payload", [number.to_bytes(12)])
+        assert client.seal_frame(b"payload") == len(sealed).to_bytes(4) + sealed
+
+
+def test_hellos_and_frames_are_sealed_with_gcm_as_the_document_says() -> None:
+    client, hello = repeatable_client(gcm=True)
     header = b"\xa2" + A.id + b"c" * 12 + (1).to_bytes(8)
     cipher = A.derive(b"c" * 12, b"pyminuteman hello\0test")
     assert hello == header + cipher.encrypt((1).to_bytes(12), b"r" * 16, header + b"test")
-    client.feed(answer_made_with(A))
+    cipher = A.derive(b"r" * 16 + b"t" * 16, b"pyminuteman stream from server\0test")
+    client.feed(b"s" * 12 + b"t" * 16 + cipher.encrypt(bytes(12), b"", b"s" * 12))
     cipher = A.derive(b"r" * 16 + b"t" * 16, b"pyminuteman stream from client\0test")
     for number in (1, 2):
         sealed = cipher.encrypt(number.to_bytes(12), b"payload", None)
         assert client.seal_frame(b"payload") == len(sealed).to_bytes(4) + sealed
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [(sealed_ring, gcm_ring), (gcm_ring, sealed_ring)])
+def test_a_server_follows_the_cipher_of_the_hello(ours: Make, theirs: Make) -> None:
+    client, server = StreamSession(ours(), server=False), StreamSession(theirs(), server=True)
+    client.feed(server.feed(client.client_hello()))
+    server.feed(client.seal_frame(b"payload"))
+    assert server.next() == b"payload"
+
+
+def test_a_stream_that_is_restored_from_a_snapshot_repeats_no_key_stream() -> None:
+    frames = []
+    for payload in (bytes(40) + b"lost", bytes(40) + b"anew"):
+        client, _ = repeatable_client()
+        client.feed(answer_made_with(A))
+        frames.append(client.seal_frame(payload)[4:])
+    assert sum(one == other for one, other in zip(*frames, strict=True)) < 4
 
 
 # -- frames ------------------------------------------------------------------------------------------------------------

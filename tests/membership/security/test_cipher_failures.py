@@ -15,6 +15,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership import Key, Keyring, Membership, open_membership
 from pyminuteman.membership.errors import MembershipError
+from pyminuteman.membership.security import siv
 from pyminuteman.membership.security.sealing import SealedLane
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.conftest import ROOT
@@ -75,6 +76,7 @@ trio.run(main)
     assert done.stdout.startswith("libcrypto cannot seal or open datagrams (")
     assert "unsupported" in done.stdout
     assert "openssl.cnf" in done.stdout
+    assert "OpenSSL 3.0 or later" in done.stdout
 
 
 @pytest.mark.heavy
@@ -125,9 +127,17 @@ async def test_the_cipher_of_python_is_checked_too(monkeypatch: pytest.MonkeyPat
             pass
 
 
+@pytest.mark.trio
+async def test_a_node_does_not_fall_back_to_gcm_if_libcrypto_lacks_siv(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(siv, "AESSIV", refuse)
+    with pytest.raises(MembershipError, match=r"no such cipher.* FIPS lacks AES-256-SIV"):
+        async with member(1, MemoryNetwork()):
+            pass
+
+
 @pytest.mark.parametrize(
     ("owner", "step", "size", "failing"),
-    [(SealedLane, "_seal", 1, 0), (SealedLane, "_open", 1, 1), (SealedLane, "_seal", 5000, 0), (Key, "derive", 5000, 1)],
+    [(SealedLane, "_seal", 1, 0), (SealedLane, "_open", 1, 1), (SealedLane, "_seal", 5000, 0), (Key, "derive_siv", 5000, 1)],
     ids=["seal", "open", "outgoing stream", "incoming stream"],
 )
 def test_a_later_failure_in_python_is_counted(

@@ -49,8 +49,16 @@ def native(make: Make) -> Make:
     return made
 
 
-both = pytest.mark.parametrize("ring", [sealed_ring, plain_ring, native(sealed_ring), native(plain_ring)])
-with_keys = pytest.mark.parametrize("make", [sealed_ring, native(sealed_ring)])
+def gcm_ring(*keys: Key, cluster: str = "test", **settings: object) -> Keyring:
+    """A ring that seals for members of 0.10.0."""
+    ring = sealed_ring(*keys, cluster=cluster, **settings)
+    ring.use_gcm(is_used=True)
+    return ring
+
+
+WITH_KEYS = [sealed_ring, native(sealed_ring), gcm_ring, native(gcm_ring)]
+both = pytest.mark.parametrize("ring", [*WITH_KEYS, plain_ring, native(plain_ring)])
+with_keys = pytest.mark.parametrize("make", WITH_KEYS)
 
 
 def with_id_of(key: Key, other: Key) -> Key:
@@ -157,10 +165,12 @@ def test_any_kind_of_buffer_is_opened(ring: Make, kind: Callable[[bytes], bytes]
 
 def test_the_bytes_of_a_datagram_stay_what_they_are() -> None:
     header = f"{BOOT.hex()} 0000000000000001"
-    sealed = f"a1 703f8c30 {header} 0e81102b6c a891695b902f6c31ae11833a4fb06bd7"
+    sealed = f"a5 703f8c30 {header} 884dc573ab013b8d68edb87b3ea931ac d9898a8a03"
+    older = f"a1 703f8c30 {header} 0e81102b6c a891695b902f6c31ae11833a4fb06bd7"
     unsealed = f"b1 b13badf7bf780001 {header} {b'plain'.hex()}"
-    assert sealed_ring(boot=BOOT).seal(b"plain").hex() == sealed.replace(" ", "")
-    assert plain_ring(boot=BOOT).seal(b"plain").hex() == unsealed.replace(" ", "")
+    for make, expected in ((sealed_ring, sealed), (gcm_ring, older), (plain_ring, unsealed)):
+        assert make(boot=BOOT).seal(b"plain").hex() == expected.replace(" ", "")
+        assert native(make)(boot=BOOT).seal(b"plain").hex() == expected.replace(" ", "")
 
 
 def test_any_key_of_the_ring_opens_and_the_first_seals() -> None:
@@ -178,7 +188,7 @@ def test_each_process_has_a_boot_id_of_its_own(ring: Make) -> None:
     assert len(ring().boot) == 12
     assert ring().boot != ring().boot
     assert ring(boot=BOOT).boot == BOOT
-    assert ring(entropy=lambda size: b"e" * size).boot == b"e" * 12
+    assert ring(entropy=lambda size: b"e" * size).boot == (b"e" * 8 + b"\xa5siv" if ring().key_ids else b"e" * 12)
     with pytest.raises(KeyringError, match="a boot id has 12 bytes, not 3"):
         ring(boot=b"abc")
 
@@ -187,7 +197,8 @@ def test_each_process_has_a_boot_id_of_its_own(ring: Make) -> None:
 def test_a_subkey_belongs_to_one_process_so_that_no_nonce_is_used_twice_under_it(make: Make) -> None:
     one, other = make(boot=b"a" * 12), make(boot=b"b" * 12)
     # Without the header and the tag, which differ even if the key and the nonce are the same.
-    encrypted = {ring.seal(b"the same plain text")[25:-16] for ring in (one, other) for _ in range(50)}
+    sealed = [ring.seal(b"the same plain text") for ring in (one, other) for _ in range(50)]
+    encrypted = {datagram[41:] if datagram[0] == 0xA5 else datagram[25:-16] for datagram in sealed}
     assert len(encrypted) == 100
 
 
@@ -214,7 +225,7 @@ def test_a_ring_holds_no_more_senders_than_it_may(ring: Make) -> None:
 
 def test_no_more_subkeys_are_kept_than_may_be(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sealing, "_CIPHERS_MAX", 2)
-    ours, others = sealed_ring(), [sealed_ring() for _ in range(3)]
+    ours, others = sealed_ring(), [gcm_ring() for _ in range(3)]
     for _ in range(2):
         for other in others:
             assert ours.open(other.seal(b"x"))
@@ -251,8 +262,9 @@ def test_hellos_are_not_datagrams(ring: Make) -> None:
 
 
 def test_a_hello_is_not_opened_as_a_datagram_even_when_its_first_byte_says_so() -> None:
-    ours, theirs = sealed_ring(), sealed_ring()
-    assert refused(ours, b"\xa1" + theirs.seal_hello(b"hello")[1][1:]) == "forged"
+    for form in (b"\xa1", b"\xa5"):
+        for theirs in (sealed_ring(), gcm_ring()):
+            assert refused(sealed_ring(), form + theirs.seal_hello(b"hello")[1][1:]) == "forged"
 
 
 # -- rotation ----------------------------------------------------------------------------------------------------------

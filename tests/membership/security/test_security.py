@@ -42,8 +42,21 @@ def native_ring(key: Key = A, cluster: str = "test") -> Keyring:
     return made
 
 
+def gcm_ring(key: Key = A, cluster: str = "test") -> Keyring:
+    """A ring that seals for members of 0.10.0."""
+    made = ring(key, cluster)
+    made.use_gcm(is_used=True)
+    return made
+
+
+def native_gcm_ring(key: Key = A, cluster: str = "test") -> Keyring:
+    made = gcm_ring(key, cluster)
+    made.native()
+    return made
+
+
 Make = Callable[..., Keyring]
-both = pytest.mark.parametrize("ring", [ring, native_ring])
+both = pytest.mark.parametrize("ring", [ring, native_ring, gcm_ring, native_gcm_ring])
 
 
 def refused(ours: Keyring | PlainRing, data: bytes) -> str:
@@ -103,8 +116,9 @@ def test_row_1_every_prefix_of_a_datagram_is_refused_and_every_byte_too_many(rin
 @given(st.binary(max_size=1300))
 def test_row_1_nobody_without_the_key_is_heard(data: bytes) -> None:
     ours = ring()
-    for forged in (data, b"\xa1" + data, b"\xa1" + A.id + data, b"\xa1" + A.id + b"b" * 12 + b"\0" * 7 + b"\1" + data):
-        assert ours.open(forged) is None
+    for form in (b"\xa1", b"\xa5"):
+        for forged in (data, form + data, form + A.id + data, form + A.id + b"b" * 12 + b"\0" * 7 + b"\1" + data):
+            assert ours.open(forged) is None
 
 
 @both
@@ -122,9 +136,11 @@ def test_row_1_a_keyring_refuses_what_is_not_sealed_and_the_reverse(ring: Make) 
     assert refused(plain, ring().seal(PAYLOAD)) == "format"
 
 
-def test_row_1_sealing_is_as_the_document_says() -> None:
+def test_row_1_sealing_with_gcm_is_as_the_document_says() -> None:
     """The recipe of docs/internals/wire.md, written once more with the standard library's HMAC."""
-    sealed = Keyring([A], cluster="test", boot=b"twelve bytes").seal(PAYLOAD)
+    theirs = Keyring([A], cluster="test", boot=b"twelve bytes")
+    theirs.use_gcm(is_used=True)
+    sealed = theirs.seal(PAYLOAD)
     extracted = hmac.digest(b"twelve bytes", b"a" * 32, "sha256")
     subkey = hmac.digest(extracted, b"pyminuteman datagram\0test\1", "sha256")
     assert (
@@ -335,13 +351,14 @@ def test_row_6_the_highest_epoch_and_version_are_read_as_any_others() -> None:
 # -- 7: tables that grow -----------------------------------------------------------------------------------------------
 
 
-def test_row_7_forged_datagrams_leave_nothing_behind() -> None:
+@pytest.mark.parametrize("form", [b"\xa1", b"\xa5"])
+def test_row_7_forged_datagrams_leave_nothing_behind(form: bytes) -> None:
     ours, number = ring(), 0
 
     def forge() -> None:
         nonlocal number
         number += 1
-        assert ours.open(b"\xa1" + A.id + number.to_bytes(12, "big") + bytes(7) + b"\1" + bytes(60)) is None
+        assert ours.open(form + A.id + number.to_bytes(12, "big") + bytes(7) + b"\1" + bytes(60)) is None
 
     assert kept(forge, 2000) < 3000
     assert ours.counters["forged"] == number
@@ -354,6 +371,7 @@ def test_row_7_senders_with_the_key_are_bounded_too(monkeypatch: pytest.MonkeyPa
 
     def restart() -> None:
         assert ours.open(ring().seal(b"x"))
+        assert ours.open(gcm_ring().seal(b"x"))
 
     for _ in range(20):
         restart()
@@ -453,5 +471,5 @@ def test_a_libcrypto_without_the_cipher_is_an_error_that_says_where_to_look(monk
 
     ring = Keyring([Key.generate()], cluster="test")
     monkeypatch.setattr(Key, "generate", unsupported)
-    with pytest.raises(MembershipError, match=r"\(unsupported\)\. Check .*openssl\.cnf"):
+    with pytest.raises(MembershipError, match=r"\(unsupported\)\. It must be .*openssl\.cnf"):
         check_cipher(ring, native=False)
