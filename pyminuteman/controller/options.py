@@ -140,8 +140,9 @@ class ReconcilerOptions:
     """The minimum time between two updates of the kernel table, 0 to 60. Bursts of changes are combined even with 0, and a
     higher value delays the reaction to failures."""
     tcp_timeout_seconds: int = setting(0, whole(0, TIMEOUT_MAX_SECONDS))
-    """How long the kernel remembers an idle established TCP connection. 0 keeps the kernel's setting, which is 900 by default.
-    All three timeouts apply to every IPVS service of the host, including those of other programs."""
+    """How long the kernel remembers an idle established TCP connection. With 0, the host's set-up raises the kernel's default
+    of 900 to outlast TCP's keepalives, unless another program uses IPVS. All three timeouts apply to every IPVS service of the
+    host, including those of other programs."""
     tcp_fin_timeout_seconds: int = setting(0, whole(0, TIMEOUT_MAX_SECONDS))
     """How long the kernel remembers a TCP connection after a FIN. 0 keeps the kernel's setting, which is 120 by default."""
     udp_timeout_seconds: int = setting(0, whole(0, TIMEOUT_MAX_SECONDS))

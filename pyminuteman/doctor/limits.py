@@ -5,22 +5,22 @@ The tables are those of ports, conntrack, IPVS, neighbours, file descriptors and
 
 from __future__ import annotations
 
-import math
 import resource
 from collections.abc import Iterable
 from typing import Final
 
-from pyminuteman._util.strings import abbreviate, counted
+from pyminuteman._util.strings import counted
+from pyminuteman.host import idle_timeout
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import IPTablesEngine, NftEngine, engines_with_rules
-from pyminuteman.host.filter.sets import Listed, Parts, Port
+from pyminuteman.host.filter.sets import Listed, Parts
+from pyminuteman.host.filter.shared_backends import describe_sharing
 from pyminuteman.host.filter.step import read_table
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.tools import find
-from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavailableError, NotPermitted, Scope, Snapshot
-from pyminuteman.ipvs.control import TIMEOUT_MAX_SECONDS
+from pyminuteman.ipvs import IPVSError, IPVSTable, IPVSUnavailableError, NotPermitted, Scope
 from pyminuteman.ipvs.statistics import count_entries
 
 TIME_WAIT_SECONDS: Final = 60
@@ -57,12 +57,6 @@ _WHY_DESCRIPTORS: Final = (
     "each health check, stream and API client uses one of the daemon's file descriptors. When none is left, health "
     "checks cannot run"
 )
-_IDLE_USUAL_SECONDS: Final = 900
-"""IPVS's default for an established connection (tcp_timeouts in ip_vs_proto_tcp.c)."""
-_WHY_IDLE: Final = (
-    "after IPVS has forgotten a connection, the client's next request is reset and anything that the server sends is "
-    "lost. This affects connection pools and subscriptions, unless they send keepalives in time"
-)
 IPTABLES_MANY_VIPS: Final = 100
 """From about here on, a new connection costs more through iptables' rules than through HAProxy. At 300 its cost has doubled."""
 _WHY_IPTABLES: Final = (
@@ -74,7 +68,6 @@ _WHY_SHARED: Final = (
     "if a client reaches one backend through two VIPs from the same source port, IPVS gives all replies to one of the two "
     "connections, and the other hangs. Only the rules for nftables can correct that"
 )
-_SHARED_NAMED_MAX: Final = 20
 _MOVE_TO_NFTABLES: Final = 'make sure that host.masquerade is not "iptables", and restart the daemon, which moves the rules'
 
 
@@ -171,11 +164,6 @@ def check_descriptors(pid: int | None = None) -> Finding:
     return Finding("limits.descriptors", Severity.OK, what, _WHY_DESCRIPTORS)
 
 
-def timeout_above(keepalive_seconds: int) -> int:
-    """A timeout for IPVS that outlasts the wait for a keepalive. A timer may be an eighth late (kernel/time/timer.c)."""
-    return min(keepalive_seconds + math.ceil(keepalive_seconds / 8), TIMEOUT_MAX_SECONDS)
-
-
 def check_idle_connections(configured_seconds: int, netns: str | None = None) -> Finding:
     """Compare IPVS's timeout for idle TCP connections with the first keepalive.
 
@@ -186,20 +174,20 @@ def check_idle_connections(configured_seconds: int, netns: str | None = None) ->
         with IPVSTable(scope=Scope.services(()), netns=netns) as table:
             timeout = configured_seconds or table.timeouts().tcp
     except (IPVSUnavailableError, NotPermitted):  # other findings report these
-        timeout = configured_seconds or _IDLE_USUAL_SECONDS
+        timeout = configured_seconds or idle_timeout.DEFAULT_SECONDS
     keepalive = int(read_sysctl("net.ipv4.tcp_keepalive_time", netns) or 0)
     if not keepalive:
-        return Finding(identity, Severity.INFO, "the time of TCP's first keepalive could not be read", _WHY_IDLE)
+        return Finding(identity, Severity.INFO, "the time of TCP's first keepalive could not be read", idle_timeout.WHY)
     what = f"IPVS forgets an idle TCP connection after {timeout} s, and TCP's first keepalive comes after {keepalive} s"
     if keepalive < timeout:
-        return Finding(identity, Severity.OK, what, _WHY_IDLE)
+        return Finding(identity, Severity.OK, what, idle_timeout.WHY)
     cure = (
-        f"set ipvs.tcp_timeout_seconds = {timeout_above(keepalive)}, "
+        f"set ipvs.tcp_timeout_seconds = {idle_timeout.timeout_above(keepalive)}, "
         f"or: sysctl -w net.ipv4.tcp_keepalive_time={max(1, timeout * 2 // 3)}"
     )
-    if timeout >= _IDLE_USUAL_SECONDS:  # the kernel's default; a finding without a fix is shown only with --all
-        return Finding(identity, Severity.INFO, what, f"{_WHY_IDLE}. If you have such clients, {cure}")
-    return Finding(identity, Severity.WARNING, what, _WHY_IDLE, cure)
+    if timeout >= idle_timeout.DEFAULT_SECONDS:  # the kernel's default; a finding without a fix is shown only with --all
+        return Finding(identity, Severity.INFO, what, f"{idle_timeout.WHY}. If you have such clients, {cure}")
+    return Finding(identity, Severity.WARNING, what, idle_timeout.WHY, cure)
 
 
 def all_limits(nodes: int, netns: str | None = None) -> Iterable[Finding]:
@@ -240,25 +228,11 @@ def check_shared_backends(parts: Parts, netns: str | None = None) -> Finding | N
     if "iptables" not in engines_with_rules(netns):
         return None
     identity = "limits.shared_backends"
-    groups = _sharing_vips(read_table(netns), IPTablesEngine(netns).left())
-    if not groups:
+    what = describe_sharing(read_table(netns), IPTablesEngine(netns).left())
+    if not what:
         return Finding(identity, Severity.OK, "no two VIPs share a backend", _WHY_SHARED)
-    what = f"with iptables, connections can hang at VIPs that share a backend: {abbreviate(groups, _SHARED_NAMED_MAX, '; ')}"
     fix = f"give each VIP its own port on the backend, or change the packet filter; {_way_to_nftables(parts, netns)}"
     return Finding(identity, Severity.WARNING, what, _WHY_SHARED, fix)
-
-
-def _sharing_vips(table: Snapshot, content: Listed) -> list[str]:
-    """A text for each group of our VIPs that have a backend in common. Weight 0 counts, since it keeps its connections."""
-    users: dict[Port, list[str]] = {}
-    for service, backends in table.items():
-        port = Port.of(service.key)
-        if port is None or not content.masquerades(port):
-            continue
-        for backend in backends:
-            if backend.forward is ForwardingMethod.MASQUERADE:  # any other answers from the VIP by itself
-                users.setdefault(Port(backend.address, port.protocol, backend.port), []).append(str(service.key))
-    return sorted({abbreviate(sorted(vips), _SHARED_NAMED_MAX) for vips in users.values() if len(vips) > 1})
 
 
 def _vip_count(content: Listed) -> int:

@@ -1,7 +1,7 @@
 """Removes what earlier settings have left on the host, as the journal records it. Calls block, and may raise HostSetupError.
 
 1. Only a process that lists the VIPs prunes. ``doctor --fix`` does not, since its options may differ from a running daemon's.
-2. The sysctls of IPVS and of forwarding stay until the undo. Others may rely on them by now, or have set the same value.
+2. The settings of IPVS and of forwarding stay until the undo. Others may rely on them by now, or have set the same value.
 3. The undo goes by the journal, so it also covers the steps that the present settings lack.
 """
 
@@ -16,6 +16,7 @@ from pyminuteman.host.filter.sets import Parts
 from pyminuteman.host.filter.step import FirewallStep
 from pyminuteman.host.floating import leases
 from pyminuteman.host.floating.arp import ARPSettings
+from pyminuteman.host.idle_timeout import IdleTimeoutStep
 from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.steps import Undoable
@@ -43,6 +44,7 @@ class Leftovers:
             *(sysctls.step_of(self._journal, setting, self._netns) for setting in sysctls.settings(ipv6=True)),
             self._device,
             self._filter,
+            IdleTimeoutStep(self._journal, self._netns),
             AnnouncementStep(self._journal, VIPAddresses(self._netns, self._settings.device), announces=False),
         ]
 

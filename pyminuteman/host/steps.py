@@ -7,7 +7,7 @@ from typing import Protocol
 
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.findings import Finding
+from pyminuteman.host.findings import Finding, Severity
 
 
 class Undoable(Protocol):
@@ -58,7 +58,8 @@ def run_steps(
                 done.append(step)
                 step.apply()
                 finding = step.check()
-                if not finding.ok:
+                # A warning may be left that the step cannot cure, such as that iptables stands in for nftables.
+                if finding.severity is Severity.ERROR or (not finding.ok and finding.fixable):
                     raise HostSetupError(step.name, f"still failing after the fix: {finding.what}", finding.fix)
         except HostSetupError as error:
             if tolerate(step, error):

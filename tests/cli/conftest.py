@@ -66,6 +66,7 @@ class Console:
 @pytest.fixture
 def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Console:
     monkeypatch.setattr("pyminuteman.cli.vips.apply._SAVED_ADDRESSES", tmp_path / ".host-names.json")
+    monkeypatch.setattr("pyminuteman.host.applied._ROOT", tmp_path / ".applied")
     return Console(tmp_path)
 
 

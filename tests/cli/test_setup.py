@@ -153,32 +153,12 @@ def test_two_hosts_are_set_up_once(tmp_path):
     assert (again.contacts, again.keys) == (("203.0.113.1:61420",), read_token(token).keys)
 
 
-def test_the_advice_on_the_timeout_names_the_setting():
-    assert "ipvs.tcp_timeout_seconds = 8100" in texts.timeout_left_out("IPVS is in use", 8100)[-1]
-
-
-SERVICE = "ipvsadm -A -t 198.18.0.1:80"
-
-
 @pytest.mark.kernel
-@pytest.mark.parametrize(
-    ("verb", "before", "seconds"),
-    [
-        ("init", "true", 8100),
-        ("join", "sysctl -w net.ipv4.tcp_keepalive_time=600", 8100),
-        ("init", "sysctl -w net.ipv4.tcp_keepalive_time=16000", 18000),
-        ("init", "ipvsadm --set 86400 0 0", 86400),
-        ("init", f"ip link add minuteman type bridge; ip address add 198.18.0.1 dev minuteman; {SERVICE}", 8100),
-        ("init", SERVICE, 0),
-        ("join", "ipvsadm -A -f 7", 0),
-    ],
-    ids=["usual", "early keepalive", "late keepalive", "longer timeout", "our leftover", "another's service", "another's mark"],
-)
-def test_the_timeout_outlasts_the_keepalive_unless_another_program_uses_ipvs(tmp_path, verb, before, seconds):
-    done = on_host(tmp_path, {"lan": "10.0.0.2/24"}, verb, more=before, stdin=TOKEN.text)
+@pytest.mark.parametrize("verb", ["init", "join"])
+def test_the_timeout_for_idle_connections_is_left_to_the_daemon(tmp_path, verb):
+    done = on_host(tmp_path, {"lan": "10.0.0.2/24"}, verb, stdin=TOKEN.text)
     assert done.returncode == 0, done.stderr
-    assert load_config(tmp_path / "config.toml").ipvs.tcp_timeout_seconds == seconds
-    assert ("Another program uses IPVS" in done.stdout) == (seconds == 0)
+    assert load_config(tmp_path / "config.toml").ipvs.tcp_timeout_seconds == 0
 
 
 def test_an_empty_list_of_rules_reaches_the_joining_host() -> None:

@@ -5,6 +5,7 @@ The tests cover examples/docker as its page has it, and ipvlan, which few machin
 
 from __future__ import annotations
 
+import json
 import re
 import socket
 import subprocess
@@ -93,7 +94,13 @@ def test_init_gives_the_real_unit_the_rights_that_it_needs(kind: str) -> None:
         assert "Uid:\t0" not in systemd.read(f"/proc/{pid}/status")
         ask = "for i in $(seq 60); do timeout 3 wget -qO- http://web.docker.l4lb.minuteman.internal && break; sleep 1; done"
         assert made.docker("run", "--rm", "--dns", "172.17.0.1", "web", "sh", "-c", ask) == "server", systemd.said()
-        systemd.until(lambda: systemd.run(*minuteman, "status", check=False).startswith("running"), "all works")
+        expected = [] if kind == "nft" else ["nftables"]  # the program is missing
+
+        def problems() -> list[str]:
+            status = json.loads(systemd.run(*minuteman, "status", "-o", "json", check=False))
+            return [problem["text"].partition(":")[0] for problem in status["problems"]]
+
+        systemd.until(lambda: problems() == expected, "all works")
         systemd.run(*minuteman, "init", "--docker")
         assert systemd.show("minuteman", "MainPID") == pid, "a second run changes nothing"
         with cluster.inside(0):

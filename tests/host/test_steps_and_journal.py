@@ -59,6 +59,16 @@ def test_only_needed_steps_are_applied() -> None:
     assert [step.state for step in steps] == ["wrong", "right", "wrong", "wrong"]
 
 
+def test_a_warning_that_a_step_cannot_cure_rolls_nothing_back() -> None:
+    class Makeshift(Toy):
+        def check(self) -> Finding:
+            return Finding("b", Severity.WARNING, "it limps", "because") if self.state == "right" else super().check()
+
+    log: list[str] = []
+    assert [found.severity for found in run_steps([Toy("a", log), Makeshift("b", log)])] == ["ok", "warning"]
+    assert log == ["+a", "+b"]
+
+
 @pytest.mark.parametrize("how", ["apply", "silently"])
 def test_a_failed_step_rolls_back_only_this_runs_steps(how: str) -> None:
     log: list[str] = []

@@ -229,6 +229,9 @@ def test_containers_reach_vips_from_inside(daemon: Daemon, containers: tuple[Con
     until(lambda: blue.ask(VIP) == ("host", blue.address), "connections come from the container's own address")
     until(lambda: rows() == {f"{HOST}:8000"} == blue.rows(), "the host has the same table")
     assert red.rows() == set()
+    for container, seconds in (blue, 8100), (red, 900):
+        with IPVSTable(scope=Scope.everything(), netns=container.path) as table:
+            assert table.timeouts().tcp == seconds
 
     # One is mounted while the daemon runs. It is a backend itself, and reaches itself by a VIP.
     (daemon.entries / "red").touch()

@@ -90,11 +90,11 @@ def assert_answers(site: Site, connections: Mapping[Way, socket.socket], when: s
     assert not wrong, f"{when}, {len(wrong)} of {len(connections)} paths fail:\n" + "\n".join(wrong)
 
 
-def try_every_path(site: Site, is_limit: Callable[[Way], bool], when: str) -> dict[Way, socket.socket]:
+def try_every_path(site: Site, is_limit: Callable[[Way], bool], problems: list[str], when: str) -> dict[Way, socket.socket]:
     """Return the connections of the paths that work."""
     working = {way: site.connect(way) for way in site.ways() if not is_limit(way)}
     assert_answers(site, working, when)
-    assert site.status()["problems"] == [], when
+    assert [problem["text"].partition(":")[0] for problem in site.status()["problems"]] == problems, when
 
     limited = {way: site.connect(way) for way in site.ways() if is_limit(way)}
     doors = [] if site.set_up.announce == "standby" else product(site.clients(), PROTOCOLS, VERSIONS)
@@ -118,6 +118,9 @@ def test_each_path_works_or_is_a_limit(set_up: SetUp, packet_filter: str, tmp_pa
     def is_limit(way: Way) -> bool:
         return any(limit.covers(row_of(set_up, packet_filter, way)) for limit in LIMITS)
 
+    problems = [] if packet_filter == "nft" else ["nftables"]  # the program is missing
+    if packet_filter == "iptables" and set_up.masquerade == "auto":
+        problems.append("shared backends")  # each port of the host shares them with its VIP
     with ExitStack() as stack:
         site = Site(set_up, tmp_path, stack)
         reroutes = set_up.masquerade == "auto" and packet_filter == "nft"
@@ -125,12 +128,12 @@ def test_each_path_works_or_is_a_limit(set_up: SetUp, packet_filter: str, tmp_pa
             # These are a limit. Trying them may leak a reference to the device, and the kernel then loads no further module.
             site.vips = [vip for vip in site.vips if (vip.version, vip.backend) != (6, "host")]
         site.start()
-        kept = try_every_path(site, is_limit, "at first")
+        kept = try_every_path(site, is_limit, problems, "at first")
         site.stop()
         assert_answers(site, kept, "while the daemon is stopped")
         site.start()
         assert_answers(site, kept, "on open connections after a restart")
-        try_every_path(site, is_limit, "after a restart")
+        try_every_path(site, is_limit, problems, "after a restart")
 
 
 @pytest.mark.parametrize("limit", LIMITS, ids=lambda limit: limit.words[:40])

@@ -435,7 +435,7 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import ServiceKey
 import os, sys
 with HostSetup(HostSettings(ipv6=True, forward=True), netns=sys.argv[2] or None, journal=Journal(Path(sys.argv[1]))) as setup:
-    print([found.what for found in setup.set_up() if not found.ok])
+    print([found.what.rpartition(": ")[2] for found in setup.set_up() if not found.ok])
     setup.before_ipvs(["11.0.0.1"], [ServiceKey.tcp("11.0.0.1", 80)])
     setup.after_ipvs(["11.0.0.1"], [ServiceKey.tcp("11.0.0.1", 80)])
     print(sorted(setup.addresses.present()), setup.audit(["11.0.0.1"], [ServiceKey.tcp("11.0.0.1", 80)]), os.getuid())
@@ -470,7 +470,8 @@ def test_one_capability_is_enough(kind: str, tmp_path: Path) -> None:
     needed = "+net_admin,+net_raw" if kind == "iptables-legacy" else "+net_admin"
     with host_with(kind):
         done = unprivileged(tmp_path, f"-all,{needed}")
-    assert (done.stdout, done.stderr) == (f"[]\n['{VIP}'] False 65534\nTrue\n", "")
+    warnings = [] if kind == "nft" else ["there is no nft on this machine"]
+    assert (done.stdout, done.stderr) == (f"{warnings}\n['{VIP}'] False 65534\nTrue\n", "")
 
 
 def test_the_error_names_the_missing_capability(tmp_path: Path) -> None:

@@ -47,7 +47,7 @@ def test_the_deb_declares_its_dependencies(package: Path) -> None:
     python, next_python, c_library, *others = field(package, "Depends").split(", ")
     assert (python, next_python) == ("python3 (>= 3.11)", "python3 (<< 3.15)")
     assert c_library.startswith("libc6 (>= 2.")
-    assert others == ["libnl-3-200", "libnl-genl-3-200", "libssl3 | libssl3t64", "passwd"]
+    assert others == ["libnl-3-200", "libnl-genl-3-200", "libssl3 | libssl3t64", "nftables", "passwd"]
 
 
 def test_the_deb_contains_its_imports_and_no_tests(package: Path) -> None:

@@ -24,15 +24,10 @@ from pyminuteman.cli.terminal import clean, out
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.dns_server.resolv_conf import read_resolv_conf
-from pyminuteman.doctor.limits import timeout_above
 from pyminuteman.doctor.reach import check_dns_port, probe_tcp
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.announcing.announcements import VIPAddresses
-from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.interfaces.survey import global_addresses
-from pyminuteman.host.sysctls import read_sysctl
-from pyminuteman.ipvs import IPVSError, IPVSTable, IPVSUnavailableError, Scope
 from pyminuteman.membership.security.key_file import load_key_file, save_key_file
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.node.token import Token, shared_settings
@@ -41,8 +36,6 @@ from pyminuteman.parsing.fields import Invalid, place_text
 _HOST_DNS: Final = "127.0.0.153"
 """For a host without containers. systemd-resolved has 127.0.0.53 and 127.0.0.54, and other resolvers 127.0.0.1."""
 _DNS_PORT: Final = 53
-_KEEPALIVE_SECONDS: Final = 7200
-"""Linux's default (TCP_KEEPALIVE_TIME). Containers have it even if the host has lowered its own."""
 _CONTACTS_MAX: Final = 5
 _POLL_SECONDS: Final = 0.3
 _CONNECT_SECONDS: Final = 4.0
@@ -88,7 +81,7 @@ def write_node(path: Path, keys: Sequence[Key], settings: Mapping[str, Any], *, 
     vips = path.absolute().with_name("vips.d")
     sources = [{"name": "files", "place": f"file:{vips}"}, *([{"name": "docker", "place": "docker:"}] if docker else [])]
     text = texts.configuration(
-        {**settings, "cluster.key_file": str(key_path(path)), **_idle_timeout(), **_names(docker=docker), "source": sources}
+        {**settings, "cluster.key_file": str(key_path(path)), **_names(docker=docker), "source": sources}
     )
     try:
         read_config(tomllib.loads(text))
@@ -101,25 +94,6 @@ def write_node(path: Path, keys: Sequence[Key], settings: Mapping[str, Any], *, 
     machine.create(path, text)
     say(f"Wrote {path}. The cluster's key is in {key_path(path)}.")
     return load(path, {})
-
-
-def _idle_timeout() -> dict[str, Any]:
-    """The setting that lets an idle connection with keepalives live, unless it would also apply to another program."""
-    own_keepalive = int(read_sysctl("net.ipv4.tcp_keepalive_time") or 0)
-    seconds = timeout_above(max(own_keepalive, _KEEPALIVE_SECONDS))
-    try:
-        with IPVSTable(scope=Scope.everything()) as table, VIPAddresses() as device:
-            ours = device.present()  # an earlier set-up may have left its services
-            if any(service.key.address not in ours for service in table.snapshot()):
-                say(*texts.timeout_left_out("Another program uses IPVS on this host", seconds))
-                return {}
-            seconds = max(seconds, table.timeouts().tcp)  # the administrator may have chosen a longer one
-    except IPVSUnavailableError:
-        pass  # then no other program uses it
-    except (IPVSError, HostSetupError):
-        say(*texts.timeout_left_out("The IPVS table cannot be read, and another program may use it", seconds))
-        return {}
-    return {"ipvs.tcp_timeout_seconds": seconds}
 
 
 def _names(*, docker: bool) -> dict[str, Any]:

@@ -19,7 +19,6 @@ _COMMENTS: Final = {
     "node.bind": "This host's address on the network that the members share.",
     "cluster.contacts": "Members to join through.",
     "ipvs.managed": "The networks that VIP addresses may be in. This must be the same on all nodes.",
-    "ipvs.tcp_timeout_seconds": "IPVS remembers an idle connection until TCP's keepalive. This applies to the whole host.",
     "names.ipv4_range": "The addresses that are given to named VIPs. This must be the same on all nodes.",
     "names.dns_bind": "The address at which this node answers DNS queries for the names of VIPs.",
     "names.forward": "Containers' other queries go to this host's resolver.",
@@ -101,14 +100,6 @@ def dns_port_taken(server: Endpoint) -> list[str]:
     return [
         f"Another program has {server}, so this node gets no DNS server, and VIPs cannot be looked up by name here.",
         f'To change that, set names.dns_bind = "{server.address}:5300", and let that program forward {DEFAULT_ZONE} there.',
-    ]
-
-
-def timeout_left_out(reason: str, seconds: int) -> list[str]:
-    """What to do on a host where IPVS's timeout is not ours to change."""
-    return [
-        f"{reason}, so its timeout stays as it is. By default, a connection breaks after 15 idle minutes.",
-        f"To keep those with TCP keepalives, set ipvs.tcp_timeout_seconds = {seconds}. It applies to all IPVS services here.",
     ]
 
 

@@ -23,11 +23,12 @@ from pyminuteman.cli.kernel_table.scopes import parse_scope
 from pyminuteman.cli.options import Seconds
 from pyminuteman.cli.terminal import err
 from pyminuteman.cli.vips import options as vips_options
+from pyminuteman.cli.vips.ownership import Ownership
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_effect
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.host.masquerading import found_masquerading
-from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Scope, Snapshot
+from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, NetlinkBackend, Scope, Snapshot
 from pyminuteman.ipvs.planning.shrinkage import shrinkage
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.host_names.saved_addresses import SavedAddresses
@@ -103,7 +104,8 @@ def apply_command(
     """Make the services in scope match the VIPs that the sources define.
 
     Nothing is changed until every source has been read. Every backend is assumed to be reachable. Without --scope, the command
-    changes only services that the sources name now or have named since it started.
+    changes only services that the sources name now or have named since it started, and a label or tag cannot claim an
+    address of this host or of another program's service.
     """
     if watch and dry_run:
         raise click.UsageError("--dry-run cannot be combined with --watch, because it shows a single run")
@@ -134,7 +136,10 @@ def apply_command(
             health=_health(check, check_interval),
         )
         return trio.run(command.run)
-    once = partial(_once, application, given=scope, max_loss_percent=max_loss_percent, drain_seconds=drain_seconds, yes=yes)
+    ownership = Ownership(application, scope, table.own_addresses, dry_run=dry_run)
+    once = partial(
+        _once, application, ownership, given=scope, max_loss_percent=max_loss_percent, drain_seconds=drain_seconds, yes=yes
+    )
     if_refused = NOTHING_CHANGED
 
     def apply_the_others() -> None:
@@ -143,7 +148,7 @@ def apply_command(
         pending = source_set.pending_names()
         slow = {name.vip for name in pending if not name.backends}  # the others have their saved addresses
         table.set_unknown(source_set.unknown() | slow)
-        table.replace([claim for claim in source_set.claims() if claim.vip.key not in slow])
+        table.replace([claim for claim in ownership.allowed(*source_set.claims_by_author()) if claim.vip.key not in slow])
         err(f"still looking up {abbreviate(sorted({name.name for name in pending}))}")
         once(table.refresh(everywhere_up), dry_run=False, form=form, is_last=False)
 
@@ -153,11 +158,11 @@ def apply_command(
         trio.run(saved.save)
         source_set.report_problems()
     table.set_unknown(source_set.unknown())
-    table.replace(source_set.claims())
+    table.replace(ownership.allowed(*source_set.claims_by_author()))
     state = table.refresh(everywhere_up)
     err([*remarks(state), *without_effect(state, is_watching=False)])
     code = once(state, dry_run=dry_run, form=form, is_last=True, if_refused=if_refused)
-    return code if source_set.is_valid else code or exit_codes.PARTIAL
+    return code if source_set.is_valid and not ownership.has_refused else code or exit_codes.PARTIAL
 
 
 def _health(check: HealthCheck | None, interval_seconds: float | None) -> SourceHealthConfig:
@@ -171,11 +176,12 @@ def _health(check: HealthCheck | None, interval_seconds: float | None) -> Source
 
 def _once(
     application: Application,
+    ownership: Ownership,
     state: DesiredState,
+    *,
     given: Scope | None,
     max_loss_percent: float,
     drain_seconds: float,
-    *,
     dry_run: bool,
     yes: bool,
     form: str,
@@ -221,7 +227,13 @@ def _once(
         def action(progress: Progress) -> ApplyReport:
             return table.converge(services, progress=progress)
 
+        keys = {service.key for service in services}
+        is_kernel = isinstance(backend, NetlinkBackend)  # a double has no host
+        if is_kernel:
+            ownership.raise_idle_timeout(keys)
         done, report = apply_and_report(application, plan, action, form=form)
+        if is_kernel:
+            ownership.note(written=keys, removed=gone)
         if is_last and done == exit_codes.OK and report is not None and report.draining:
             done = wait_until_drained(application, table, services, report)
         return done or code

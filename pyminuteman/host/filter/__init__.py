@@ -3,6 +3,7 @@
 - ``sets`` lists the VIPs. ``nft_table`` and ``nft_chains`` make the rules for nftables, and ``iptables_rules`` and ``clamp``
   for iptables. ``containers`` has those in Docker's chain.
 - ``watch`` notices changes by others, and ``found`` keeps the rules of a host without a daemon.
+- ``shared_backends`` finds the VIPs that iptables cannot keep apart.
 
 The rules of the second chance are in :mod:`pyminuteman.host.second_chance`.
 """

@@ -184,6 +184,12 @@ class Links:
         """Whether a route other than the default one leads to an address, as to those of a LAN or a VPN."""
         return any(map(messages.is_particular, self._look_up(address, as_listed=True)))
 
+    def is_local_elsewhere(self, address: str, link: Link | None) -> bool:
+        """Whether a local route of another device covers an address, as one for a whole network does."""
+        own = None if link is None else link.index
+        answers = self._look_up(address, as_listed=True)  # otherwise the device is always lo
+        return any(messages.is_local(answer) and messages.device_of(answer) != own for answer in answers)
+
     def _routed(self, family: int, table: int, index: int) -> frozenset[str]:
         return frozenset(route.address for route in self.routes(family, index, table))
 

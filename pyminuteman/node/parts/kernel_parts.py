@@ -87,7 +87,8 @@ def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, spec: N
     inside = replace(own, masquerade="none", portmap_bypass=False) if is_silent else replace(own, announce="inside")
     setup = None
     if host.setup:
-        setup = HostSetup(inside, netns=spec.path, journal=NamespaceJournal(spec.ledger.with_suffix(".journal")))
+        journal = NamespaceJournal(spec.ledger.with_suffix(".journal"))
+        setup = HostSetup(inside, netns=spec.path, journal=journal, idle_timeout=not config.ipvs.tcp_timeout_seconds)
         setup.expect_daemon()
 
     kept = reconciler(
@@ -145,7 +146,10 @@ def reconciler(
     if prober is not None and kernel is None:
         retrying = SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
     if host is not None and retrying is not None:
-        rule_sets = [RuleSet("the VIPs", "firewall", host.restore_rules, host.shortcomings), retrying.rule_set]
+        of_vips = RuleSet(
+            "the VIPs", "firewall", host.restore_rules, lambda: [*host.shortcomings(), *host.shared_backends(built.table)]
+        )
+        rule_sets = [of_vips, retrying.rule_set]
         replies = containers.ReplyRules(config.host.floating)
         if netns is None:
             rule_sets.append(RuleSet(f"the chain {containers.CHAIN}", containers.STEP, replies.restore))
@@ -161,7 +165,7 @@ def reconciler(
         if netns is None:
             write_replies = partial(keeper.look_at, containers.STEP)
             shortcuts = Shortcuts(replies, write_replies, for_containers=host.settings.parts.masquerade)
-    return Reconciler(
+    built: Reconciler = Reconciler(
         name,
         open_table=open_table,
         second_chance=retrying,
@@ -177,3 +181,4 @@ def reconciler(
         synced=synced,
         limiter=limiter,
     )
+    return built

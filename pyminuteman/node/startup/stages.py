@@ -157,7 +157,8 @@ async def set_up_host(request: Request, host: Host, stack: AsyncExitStack) -> Ho
     """Set the host up, if there is a journal. Failures are only reported: IPVS does not depend on it, and audits retry."""
     if host.journal is None:
         return None
-    setup = stack.enter_context(HostSetup(kernel_parts.host_settings(request.config), journal=host.journal))
+    settings, has_own_timeout = kernel_parts.host_settings(request.config), bool(request.config.ipvs.tcp_timeout_seconds)
+    setup = stack.enter_context(HostSetup(settings, journal=host.journal, idle_timeout=not has_own_timeout))
     setup.expect_daemon()
     try:
         findings = await trio.to_thread.run_sync(setup.set_up)
