@@ -33,7 +33,7 @@ from pyminuteman.node.waits import Waits, until
 from pyminuteman.sources.push import state_of
 from pyminuteman.views.node import drains_view, held_back_view, members_view, status_view
 from pyminuteman.views.problems.vips import ADD_NETWORK
-from pyminuteman.views.targets import checked_reason, find_backend, find_node_to_forget, find_target
+from pyminuteman.views.targets import checked_reason, find_backend, find_drained, find_node_to_forget, find_target
 from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.check_files import require_files
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend
@@ -220,7 +220,7 @@ class Node(Handle):
         Args:
             node: Name, label or id.
             backend: Instead of a node, a ``Backend``, or a text such as ``10.0.0.5:8080`` or ``web1:8080``. A drain by the
-                host name in a VIP file follows that name to new addresses.
+                host name in a VIP file follows that name to new addresses, and the drain of a container follows that container.
             vip: Only behind this ``VIP``, or one such as ``tcp://198.18.0.1:80``; None for all.
             reason: Shown with the drain on all nodes.
 
@@ -254,7 +254,8 @@ class Node(Handle):
         obstacle = await self._until(why_not, timeout_seconds)
         if cut and obstacle is not None:
             try:
-                await self._commands.cut(await self._target(node, text, vip or None), by=await _user(), reason="")
+                target = find_drained(await self._target(node, text, vip or None), await self._observe())
+                await self._commands.cut(target, by=await _user(), reason="")
             except NotNow as error:
                 raise not_drained(node or text, timeout_seconds, f"{obstacle}. {error}") from None
             await self._applied()

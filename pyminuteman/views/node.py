@@ -23,6 +23,8 @@ from pyminuteman.controller.status.snapshot import Observation, RunnerStatus, rf
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.problems import node_state, problems, source_state
 from pyminuteman.views.summary import summary_view
+from pyminuteman.vips.choosing.containers import container_names, containers_of
+from pyminuteman.vips.choosing.host_names import places_in
 from pyminuteman.vips.resolution import BackendTarget
 
 T = TypeVar("T")
@@ -223,9 +225,16 @@ def drains_view(observation: Observation) -> schema.Drains:
                 unknown=sorted(map(names, progress.unknown)),
                 host=progress.drain.host,
                 cut=progress.cut if progress.drain.cuts else None,
+                container="" if backend is None else container_names(backend),
+                now_at=[] if backend is None else _now_at(observation, (vip, backend)),
             )
         )
     return schema.Drains(drains=drains, unmatched=_unmatched(observation))
+
+
+def _now_at(observation: Observation, target: BackendTarget) -> list[str]:
+    places = places_in(observation.desired.resolutions, target) if containers_of(target[1]) else []
+    return sorted({str(backend.key) for _, backend in places if backend.container})
 
 
 def _unmatched(observation: Observation) -> list[schema.Unmatched]:
@@ -236,8 +245,19 @@ def _unmatched(observation: Observation) -> list[schema.Unmatched]:
     for vip, resolution in observation.desired.resolutions.items() if targets else ():
         for backend in resolution.vip.backends:
             targets.difference_update(product((vip, None), (backend.key, backend.named_key)))
+    resolutions = observation.desired.resolutions
+    targets -= {target for target in targets if containers_of(target[1]) and places_in(resolutions, target)}
     return [
-        schema.Unmatched(str(key), None if vip is None else str(vip), weight, mark.by, rfc3339(mark.at), mark.reason, mark.host)
+        schema.Unmatched(
+            backend=str(key),
+            vip=None if vip is None else str(vip),
+            weight=weight,
+            by=mark.by,
+            at=rfc3339(mark.at),
+            reason=mark.reason,
+            host=mark.host,
+            container=container_names(key),
+        )
         for ((vip, key), weight), mark in marks.items()
         if (vip, key) in targets
     ]

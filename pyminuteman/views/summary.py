@@ -15,6 +15,7 @@ from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.views.problems.cluster import troubled_members
 from pyminuteman.views.problems.vips import idle_vips, shortage, shown_name, troubled_vips
+from pyminuteman.vips.choosing.containers import with_containers
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.resolution import Resolution
@@ -140,7 +141,13 @@ def _drained(observation: Observation) -> list[schema.Finding]:
     names = observation.names()
     nodes = [(names(node), "", names(node), None, drain) for node, drain in observation.node_drains.items()]
     backends = [
-        (str(backend), "" if vip is None else f" of {vip_name(vip) or vip}", None, None if vip is None else str(vip), drain)
+        (
+            with_containers(backend),
+            "" if vip is None else f" of {vip_name(vip) or vip}",
+            None,
+            None if vip is None else str(vip),
+            drain,
+        )
         for (vip, backend), drain in observation.backend_drains.items()
     ]
     findings = [

@@ -9,11 +9,12 @@ from typing import Final
 from pyminuteman._util.strings import NOT_ORDINARY, abbreviate, is_ordinary
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.node_api import NoSuchThing
-from pyminuteman.controller.operators.overrides import OverrideTarget
+from pyminuteman.controller.operators.overrides import OverrideTarget, drain_meant
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.traffic import service_text
-from pyminuteman.vips.choosing.host_names import keys_of, parse_backend
+from pyminuteman.vips.choosing.containers import bind, orders_meant
+from pyminuteman.vips.choosing.host_names import parse_backend, places_in
 from pyminuteman.vips.model import Backend, InvalidVIPError, VIPKey
 from pyminuteman.vips.resolution import BackendTarget, Resolution
 
@@ -75,27 +76,34 @@ def _find_among(text: str, observation: Observation, groups: Sequence[Sequence[R
 
 
 def find_backend(text: str, vip_text: str, observation: Observation) -> BackendTarget:
-    """Find a backend by address or host name, and port, behind one VIP or, if ``vip_text`` is empty, behind all."""
+    """Find a backend by address or host name, and port, behind one VIP or, if ``vip_text`` is empty, behind all.
+
+    If it is a container, the result stands for that container.
+    """
     try:
         backend = parse_backend(text)
     except ValueError as error:
         raise BadTarget(400, "bad_request", str(error), _BACKEND_HINT) from None
     vip = find_vip(vip_text, observation) if vip_text else None
-    missing = not places_of(observation, (vip, backend))
-    # An override can be removed even after its backend has gone.
-    if missing and (vip, backend) not in (observation.backend_drains.keys() | observation.weights.keys()):
-        where = "any VIP" if vip is None else str(vip)
-        raise BadTarget(404, "no_such_backend", f"there is no backend {backend} behind {where}", "see /v1/backends")
-    return vip, backend
+    if places := places_of(observation, (vip, backend)):
+        return vip, bind(backend, (found for _, found in places))
+    # An override can be removed even after its backend has gone, or its container has moved.
+    times = {target: mark.at for target, (_, mark) in observation.weights.items()}
+    times |= {target: mark.at for target, mark in observation.backend_drains.items()}
+    if meant := orders_meant((vip, backend), times):
+        return meant[0]
+    where = "any VIP" if vip is None else str(vip)
+    raise BadTarget(404, "no_such_backend", f"there is no backend {backend} behind {where}", "see /v1/backends")
+
+
+def find_drained(target: OverrideTarget, observation: Observation) -> OverrideTarget:
+    """The target of the drain that is meant, or the same one if there is none."""
+    return drain_meant(target, {drained: progress.drain for drained, progress in observation.drain_progress.items()})
 
 
 def places_of(observation: Observation, target: BackendTarget) -> list[tuple[Resolution, Backend]]:
     """A backend behind each of the VIPs that are meant. A host name means the backends at all of its addresses."""
-    only, called = target
-    resolutions = observation.desired.resolutions
-    keys = keys_of(called, (resolution.vip for resolution in resolutions.values()))
-    meant = (resolution for vip, resolution in resolutions.items() if only in {None, vip})
-    return [(resolution, backend) for resolution in meant for backend in resolution.vip.backends if backend.key in keys]
+    return places_in(observation.desired.resolutions, target)
 
 
 def find_target(node: str, backend: str, vip: str, observation: Observation) -> OverrideTarget:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 from typing import Annotated, Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
@@ -24,10 +25,10 @@ from pyminuteman.views.vip_state import vip_state
 from pyminuteman.vips.choosing.host_names import keys_of
 from pyminuteman.vips.choosing.places import place_inside
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import Backend, BackendKey, VIPKey
+from pyminuteman.vips.model import Backend, BackendKey, ContainerKey, VIPKey
 from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Refusal
-from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
+from pyminuteman.vips.resolution import Exclusion, Reason, Resolution, override_targets
 from pyminuteman.vips.shown import shown_settings
 from pyminuteman.vips.table.failures import failing, outage
 from pyminuteman.vips.table.slow_start import full_weight, kernel_scheduler
@@ -110,11 +111,26 @@ class _ViewBuilder:
         self.claims: dict[VIPKey, list[Claim]] = {}
         for claim in observation.judgement.accepted:
             self.claims.setdefault(claim.vip.key, []).append(claim)
-        self.drains = by_address(observation.backend_drains, self.keys_of)
-        self.weights = by_address(observation.weights, self.keys_of)
+        self.drains = by_address(observation.backend_drains, self.keys_of, self.backends_at)
+        self.weights = by_address(observation.weights, self.keys_of, self.backends_at)
 
     def keys_of(self, called: BackendKey) -> set[BackendKey]:
+        if isinstance(called, ContainerKey):
+            return {backend.key for _, backend in self.backends_at(called)}
         return keys_of(called, (resolution.vip for resolution in self.observation.desired.resolutions.values()))
+
+    def backends_at(self, called: BackendKey) -> list[tuple[VIPKey, Backend]]:
+        return self._index.get(called, [])
+
+    @cached_property
+    def _index(self) -> dict[BackendKey, list[tuple[VIPKey, Backend]]]:
+        """The backends by address and by container. Only the overrides of containers need it."""
+        index: dict[BackendKey, list[tuple[VIPKey, Backend]]] = {}
+        for vip, resolution in self.observation.desired.resolutions.items():
+            for backend in resolution.vip.backends:
+                for called in filter(None, (backend.key, backend.container)):
+                    index.setdefault(called, []).append((vip, backend))
+        return index
 
     def vip(self, key: VIPKey, resolution: Resolution) -> schema.VIP:
         claims = self.claims.get(key, [])
@@ -201,8 +217,9 @@ class _ViewBuilder:
         left_out = exclusion is not None and not exclusion.held
         if left_out:  # a row at this address belongs to a duplicate backend
             row = None
-        drain = self.drains.get((vip, key)) or self.drains.get((None, key)) or self.host_drain(backend)
-        mark = self.weights.get((vip, key)) or self.weights.get((None, key))
+        targets = override_targets(vip, backend)
+        drain = next(filter(None, map(self.drains.get, targets)), None) or self.host_drain(backend)
+        mark = next(filter(None, map(self.weights.get, targets)), None)
         pairs = [(service, where) for service in services]  # a host port has the same backends as its VIP
         connections = [kernel.connections[pair] for pair in pairs if pair in kernel.connections]
         # A backend that is out has no kernel row, but its failed connections still matter.
@@ -237,6 +254,8 @@ class _ViewBuilder:
             name=backend.name,
             failing=key in kernel.failing,
             failures=observation.failures_of(vip, key).times,
+            container="" if backend.container is None else backend.container.name,
+            container_port=None if backend.container is None else backend.container.port,
         )
 
     def detail(self, exclusion: Exclusion | None) -> str:

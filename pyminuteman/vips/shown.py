@@ -27,6 +27,8 @@ def shown_backend(backend: Backend) -> dict[str, Any]:
         "local": None if backend.local is None else str(backend.local),
         "backup": backend.backup,
         "is_halted": backend.is_halted,
+        "container": None if backend.container is None else backend.container.name,
+        "is_unready": backend.is_unready,
     }
 
 

@@ -163,20 +163,6 @@ async def test_a_restarted_node_applies_old_overrides_without_events(tmp_path: P
 
 
 @pytest.mark.trio
-async def test_undo_records_are_removed_by_a_command_an_hour_later(tmp_path: Path) -> None:
-    async with cluster(2, tmp_path) as (one, two):
-        first, second = ((None, BackendKey("10.0.0.7", port)) for port in (1, 2))
-        for verb in (one.commands.drain, one.commands.undrain):
-            await verb(first, by="ann", reason="")
-        await until_async(lambda: [target for target, _ in two.node.controller.overrides.undone.values()] == [first])
-        now = two.node.parts.clock() + 3601
-        two.node.parts.clock = lambda: now
-        await two.commands.drain(second, by="ann", reason="")
-        await until_async(lambda: not one.node.controller.overrides.undone and not two.node.controller.overrides.undone)
-        assert [text.split()[0] for text in told(one.node)] == ["10.0.0.7:1", "10.0.0.7:1", "10.0.0.7:2"]
-
-
-@pytest.mark.trio
 async def test_a_second_claimant_is_refused_everywhere_and_reported(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         one.source.push([vip(Backend("10.0.0.1", 8080))])

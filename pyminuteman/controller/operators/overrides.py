@@ -4,15 +4,21 @@ An override is a last-writer-wins register named after its target (``drain/node/
 ``weight/...``); a VIP too long for a key is hashed. The value holds the full target, and author, time and reason.
 An override by host name has the name's hash for the address, and ``named/`` before its key.
 
-Undoing writes an undo record in its place, so that every node can report who undid it; :func:`forget` removes that later.
+The override of a container is stored at the address that was given, where 0.10.0 obeys it and can undo it. Its value names the
+container. It moves to a key below ``aside/`` if that address is needed for another override.
 
-Writes raise :class:`~pyminuteman.kv.errors.StoreError` if the store fails; nothing is changed then, except by :func:`forget`.
+Whatever ends an override writes an undo record in its place. A removal would be forgotten after ``tombstone_seconds``, and a
+host that was off for longer would then bring the override back. :func:`prune` keeps the newest :data:`UNDONE_KEPT` records.
+
+Writes raise :class:`~pyminuteman.kv.errors.StoreError` if the store fails, and can be repeated.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from hashlib import blake2b
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
@@ -21,25 +27,32 @@ import msgpack
 
 from pyminuteman._util.packing import packb
 from pyminuteman.addresses import NodeId, is_host_name
-from pyminuteman.controller.claims.entries import FAULTS_KEPT, FIELDS_MAX, parse_key, plain_key
+from pyminuteman.controller.claims.entries import FAULTS_KEPT, FIELDS_MAX, parse_key, plain_container, plain_key
+from pyminuteman.kv.errors import TooManyKeys
 from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
 from pyminuteman.membership.records import MSGPACK_CAPS
-from pyminuteman.vips.model import WEIGHT_MAX, Backend, BackendKey, canonical_name, check_port
+from pyminuteman.vips.choosing.containers import BoundKey, as_given, containers_of, orders_meant
+from pyminuteman.vips.model import WEIGHT_MAX, Backend, BackendKey, ContainerKey, VIPKey, canonical_name, check_port
 from pyminuteman.vips.resolution import Adjustments, BackendTarget
 
 DRAIN: Final = "drain/"
 WEIGHT: Final = "weight/"
 _NAMED: Final = "named/"
 """Overrides by host name have their own prefix, because stored ones are found there."""
-PREFIXES: Final = (DRAIN, WEIGHT, _NAMED)
+_ASIDE: Final = "aside/"
+PREFIXES: Final = (DRAIN, WEIGHT, _NAMED, _ASIDE)
+UNDONE_KEPT: Final = 1000
+_SHARE_OF_STORE: Final = 10
+"""Undo records take at most a tenth of the store's limit on shared values."""
 _NODE: Final = f"{DRAIN}node/"
 _BACKEND: Final = f"{DRAIN}backend/"
 _VERSION: Final = 1
 _ON: Final = " on "
 _TEXT_MAX: Final = 500
-_VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, and the name of a VIP
-_FORGET_BATCH: Final = 100
+_VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, a VIP and a few containers
+_DECODED_KEPT: Final = 4096
+"""All overrides are read again after each change, and most of them are undo records that never change."""
 _MAX_TIME: Final = 253_402_300_800.0  # the year 10000, which no RFC 3339 time has
 T = TypeVar("T")
 
@@ -71,6 +84,8 @@ def given_on(by: str, host: str) -> str:
 
 OverrideTarget: TypeAlias = NodeId | BackendTarget
 """A node with all its backends; or a backend, behind one VIP or (with None) behind all."""
+BackendsAt: TypeAlias = Callable[[BackendKey], Iterable[tuple[VIPKey, Backend]]]
+"""Returns the backends at an address and port, each with its VIP."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +93,7 @@ class Overrides:
     """All current overrides.
 
     Attributes:
-        undone: Recent undo records, by key name. They have no effect.
+        undone: The undo records, by key name. They have no effect.
         malformed: The number of unreadable overrides, which are ignored.
         faults: Name and reason of some of these, :data:`FAULTS_KEPT` at most.
     """
@@ -98,16 +113,17 @@ class Overrides:
         self,
         agents_of: Callable[[NodeId], Iterable[str]],
         keys_of: Callable[[BackendKey], Iterable[BackendKey]] = lambda key: (key,),
+        backends_at: BackendsAt = lambda _key: (),
     ) -> Adjustments:
-        """The overrides as they apply to backends, given the addresses of each node and of each host name."""
+        """The overrides as they apply to backends, given the addresses of each node, host name and container."""
         agents = frozenset(chain.from_iterable(map(agents_of, self.node_drains)))
-        weights = {target: weight for target, (weight, _) in by_address(self.weights, keys_of).items()}
+        weights = {target: weight for target, (weight, _) in by_address(self.weights, keys_of, backends_at).items()}
         cut = {target: drain for target, drain in self.backend_drains.items() if drain.cuts}
         return Adjustments(
-            drained=frozenset(by_address(self.backend_drains, keys_of)),
+            drained=frozenset(by_address(self.backend_drains, keys_of, backends_at)),
             drained_agents=agents,
             weights=weights,
-            cut=frozenset(by_address(cut, keys_of)),
+            cut=frozenset(by_address(cut, keys_of, backends_at)),
             cut_agents=frozenset(
                 chain.from_iterable(agents_of(node) for node, drain in self.node_drains.items() if drain.cuts)
             ),
@@ -115,21 +131,56 @@ class Overrides:
 
 
 def by_address(
-    overrides: Mapping[BackendTarget, T], keys_of: Callable[[BackendKey], Iterable[BackendKey]]
+    overrides: Mapping[BackendTarget, T], keys_of: Callable[[BackendKey], Iterable[BackendKey]], backends_at: BackendsAt
 ) -> dict[BackendTarget, T]:
-    """Add the present addresses of the overrides by name. One that was given for the address itself wins."""
-    targets = sorted(overrides, key=lambda target: target[1])  # so that all nodes choose alike between two names of an address
+    """Add the present addresses of the overrides by name. One that was given for the address itself wins.
+
+    Those of containers are listed under each container, and under the other backends that they cover.
+    """
+    targets = sorted(overrides, key=_rank)
     found: dict[BackendTarget, T] = {}
+    plain: dict[BackendTarget, T] = {}
     for vip, called in targets:
-        for key in keys_of(called):
-            found[vip, key] = overrides[vip, called]
-    found.update(overrides)
-    return found
+        override = overrides[vip, called]
+        if isinstance(called, BoundKey):
+            found |= dict.fromkeys(_covered(vip, called, keys_of, backends_at), override)
+        else:
+            found |= {(vip, key): override for key in keys_of(called)}
+            plain[vip, called] = override
+    return found | plain
+
+
+def _rank(target: BackendTarget) -> tuple[int, BackendKey, bool, list[list[Any]]]:
+    """The higher one wins, so that all nodes choose alike between two names of an address.
+
+    Of two overrides of one container, that with fewer containers is the later one, or it would have been ended.
+    """
+    vip, called = target
+    return -len(containers_of(called)), as_given(called), vip is not None, _plain_containers(called)
+
+
+def _covered(
+    only: VIPKey | None, called: BoundKey, keys_of: Callable[[BackendKey], Iterable[BackendKey]], backends_at: BackendsAt
+) -> Iterator[BackendTarget]:
+    """The rules are those of :mod:`pyminuteman.vips.choosing.containers`."""
+    yield from ((only, container) for container in called.containers)
+    for key in {as_given(called), *chain.from_iterable(map(keys_of, called.containers))}:
+        for vip, backend in backends_at(key):
+            if backend.container is None and only in {None, vip}:
+                yield vip, key
+
+
+def drain_meant(target: OverrideTarget, drains: Mapping[OverrideTarget, Override]) -> OverrideTarget:
+    """The target of the drain that an operator means. That of a container may have been given at another address."""
+    if isinstance(target, NodeId):
+        return target
+    times = {drained: drain.at for drained, drain in drains.items() if not isinstance(drained, NodeId)}
+    return next(iter(orders_meant(target, times)), target)
 
 
 def is_weight(name: str) -> bool:
     """Whether a key is that of a weight, and not of a drain."""
-    return name.removeprefix(_NAMED).startswith(WEIGHT)
+    return name.removeprefix(_NAMED).removeprefix(_ASIDE).startswith(WEIGHT)
 
 
 def stored_overrides(shared: Callable[[str], Mapping[SharedKey, SharedValue]]) -> Overrides:
@@ -152,8 +203,7 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
         if key.kind is not Kind.REGISTER or not key.name.startswith(PREFIXES):
             continue
         try:
-            record = _read(value)
-            target = _target_of(key.name, record)
+            target, record = _decoded(key.name, value)
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             malformed += 1
             if malformed <= FAULTS_KEPT:
@@ -172,42 +222,104 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
 
 async def drain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
     """Take a node, or a backend behind one VIP or (None) all, out of service."""
-    await store.update(drain_key(target), Assign(_packed(target, Override(by, at, reason), None)))
+    await _set(store, _BACKEND, target, Override(by, at, reason), None)
 
 
 async def cut(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
     """Like :func:`drain`, and end the connections that are left."""
-    await store.update(drain_key(target), Assign(_packed(target, Override(by, at, reason), 0)))
+    await _set(store, _BACKEND, target, Override(by, at, reason), 0)
 
 
-async def undrain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
-    """Undo a drain, if there is one."""
-    await _undo(store, drain_key(target), target, Override(by, at, reason))
+async def undrain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float, also_unseen: bool = False) -> None:
+    """Undo a drain, if there is one. With ``also_unseen``, that includes one that has not reached this node yet."""
+    await _undo(store, _BACKEND, target, Override(by, at, reason), also_unseen=also_unseen)
 
 
 async def set_weight(store: Store, target: BackendTarget, weight: int, *, by: str, reason: str, at: float) -> None:
     """Give a backend this weight in place of its source's. Raises InvalidVIPError unless it is 0 to 65535."""
     Adjustments(weights={target: weight})  # validates the weight; readers would reject an invalid one
-    await store.update(_weight_key(target), Assign(_packed(target, Override(by, at, reason), weight)))
+    await _set(store, WEIGHT, target, Override(by, at, reason), weight)
 
 
-async def clear_weight(store: Store, target: BackendTarget, *, by: str, reason: str, at: float) -> None:
-    """Remove a backend's weight override, if there is one."""
-    await _undo(store, _weight_key(target), target, Override(by, at, reason))
+async def clear_weight(
+    store: Store, target: BackendTarget, *, by: str, reason: str, at: float, also_unseen: bool = False
+) -> None:
+    """Remove a backend's weight override, if there is one. ``also_unseen`` is as for :func:`undrain`."""
+    await _undo(store, WEIGHT, target, Override(by, at, reason), also_unseen=also_unseen)
 
 
-async def forget(store: Store, *, before: float) -> None:
-    """Remove a batch of undo records older than ``before``, in seconds of the epoch. A failure may leave it half done."""
-    overrides = stored_overrides(store.shared)
-    names = [name for name, (_, override) in overrides.undone.items() if override.at < before]
-    for name in names[:_FORGET_BATCH]:
-        await store.update(SharedKey.register(name), Remove())
+async def pass_on(store: Store, node: NodeId, successor: NodeId) -> None:
+    """Give a node's drain to its successor too, unless that is drained, or an operator has undrained it."""
+    value, own = store.read(drain_key(node)), store.read(drain_key(successor))
+    if not isinstance(value, bytes) or _is_undone(value):
+        return
+    if own is None or (_is_undone(own) and not _read(own).override.author):
+        await store.update(drain_key(successor), Assign(value))
 
 
-async def _undo(store: Store, key: SharedKey, target: OverrideTarget, override: Override) -> None:
-    current = store.shared(key.name).get(key)
+async def prune(store: Store, undone: Mapping[str, tuple[OverrideTarget, Override]]) -> None:
+    """Remove the oldest of these undo records, if there are too many."""
+    kept = min(UNDONE_KEPT, max(1, store.limits.shared_keys_max // _SHARE_OF_STORE))
+    if len(undone) <= kept:
+        return
+    for name in sorted(undone, key=lambda name: (undone[name][1].at, name))[:-kept]:
+        key = SharedKey.register(name)
+        value = store.read(key)
+        if value is not None and _is_undone(value):  # it may have been drained again since
+            await store.update(key, Remove())
+
+
+async def _set(store: Store, kind: str, target: OverrideTarget, override: Override, weight: int | None) -> None:
+    """``kind`` is the prefix of drains or of weights."""
+    key, value = _key(kind, target), _packed(target, override, weight)
+    if isinstance(target, NodeId):
+        await store.update(key, Assign(value))
+        return
+    vip, called = target
+    outdated = []
+    for other_vip, other in _times(store, kind):
+        if other_vip != vip or not isinstance(other, BoundKey):
+            continue
+        other_key = _key(kind, (vip, other))
+        is_outdated = other.containers <= containers_of(called)
+        if other_key == key and not is_outdated:
+            aside = _key(kind, (vip, replace(other, is_set_aside=True)))
+            await _copy(store, key, aside)  # first, so that its container is never without it
+        elif other_key != key and is_outdated:
+            outdated.append((vip, other))
+    await store.update(key, Assign(value))
+    for earlier in outdated:  # a container has one drain and one weight, at whichever of its addresses they were given
+        await store.update(_key(kind, earlier), Assign(_packed(earlier, override, None, undone=True)))
+
+
+async def _copy(store: Store, source: SharedKey, destination: SharedKey) -> None:
+    value = store.read(source)
+    assert isinstance(value, bytes), "it has just been decoded"
+    await store.update(destination, Assign(value))
+
+
+async def _undo(store: Store, kind: str, target: OverrideTarget, override: Override, *, also_unseen: bool) -> None:
+    meant: Sequence[OverrideTarget] = [] if isinstance(target, NodeId) else orders_meant(target, _times(store, kind))
+    for ended in meant:
+        await store.update(_key(kind, ended), Assign(_packed(ended, override, None, undone=True)))
+    if meant:
+        return
+    key, record = _key(kind, target), Assign(_packed(target, override, None, undone=True))
+    current = store.read(key)
     if current is not None and not _is_undone(current):
-        await store.update(key, Assign(_packed(target, override, None, undone=True)))
+        await store.update(key, record)
+    elif also_unseen:
+        # Of two writes that have not seen each other, the later one wins. A full store is no reason to fail for this.
+        with suppress(TooManyKeys):
+            await store.update(key, record)
+
+
+def _times(store: Store, kind: str) -> dict[BackendTarget, float]:
+    """When the present drains or weights of backends were given."""
+    overrides = stored_overrides(store.shared)
+    if kind == WEIGHT:
+        return {target: override.at for target, (_, override) in overrides.weights.items()}
+    return {target: override.at for target, override in overrides.backend_drains.items()}
 
 
 def _packed(target: OverrideTarget, override: Override, weight: int | None, *, undone: bool = False) -> bytes:
@@ -215,21 +327,30 @@ def _packed(target: OverrideTarget, override: Override, weight: int | None, *, u
     if not isinstance(target, NodeId):
         vip, backend = target
         plain_target = [None if vip is None else plain_key(vip), backend.address, backend.port]
+        if isinstance(backend, BoundKey):
+            plain_target.append(_plain_containers(backend))
     fields = [override.by[:_TEXT_MAX], override.at, override.reason[:_TEXT_MAX], weight, plain_target, _VERSION]
     if undone:
         fields.append(True)
     return packb(fields)
 
 
+def _plain_containers(called: BackendKey) -> list[list[Any]]:
+    return sorted(map(plain_container, containers_of(called)))
+
+
 def drain_key(target: OverrideTarget) -> SharedKey:
     """The key of a drain."""
-    if isinstance(target, NodeId):
-        return SharedKey.register(f"{_NODE}{target}")
-    return SharedKey.register(_name(_BACKEND, target))
+    return _key(_BACKEND, target)
 
 
-def _weight_key(target: BackendTarget) -> SharedKey:
-    return SharedKey.register(_name(WEIGHT, target))
+def weight_key(target: OverrideTarget) -> SharedKey:
+    """The key of a backend's weight."""
+    return _key(WEIGHT, target)
+
+
+def _key(kind: str, target: OverrideTarget) -> SharedKey:
+    return SharedKey.register(f"{_NODE}{target}" if isinstance(target, NodeId) else _name(kind, target))
 
 
 def _name(prefix: str, target: BackendTarget) -> str:
@@ -237,6 +358,8 @@ def _name(prefix: str, target: BackendTarget) -> str:
     host = backend.address
     if is_host_name(host):
         prefix, host = _NAMED + prefix, _hashed(host)  # a name alone may be as long as a key
+    elif isinstance(backend, BoundKey) and backend.is_set_aside:
+        prefix, host = _ASIDE + prefix, _hashed(packb([host, _plain_containers(backend)]).hex())
     head = f"{prefix}{host}/{backend.port}/"
     text = "*" if vip is None else str(vip)
     if len((head + text).encode()) > KEY_MAX_BYTES:
@@ -262,6 +385,18 @@ class _Record(NamedTuple):
     undone: bool
 
 
+def _decoded(name: str, value: SharedValue) -> tuple[OverrideTarget, _Record]:
+    if not isinstance(value, bytes):
+        raise TypeError("no register")
+    return _decoded_register(name, value)
+
+
+@lru_cache(maxsize=_DECODED_KEPT)
+def _decoded_register(name: str, value: bytes) -> tuple[OverrideTarget, _Record]:
+    record = _read(value)
+    return _target_of(name, record), record
+
+
 def _target_of(name: str, record: _Record) -> OverrideTarget:
     if name.startswith(_NODE):
         node = NodeId.parse(name.removeprefix(_NODE))
@@ -269,19 +404,25 @@ def _target_of(name: str, record: _Record) -> OverrideTarget:
             raise ValueError("the node id is not in canonical form")  # or undrain would not find it
         return node
     prefix = WEIGHT if is_weight(name) else _BACKEND
-    if record.target is None or name != _name(prefix, record.target):
+    target = record.target
+    if target is not None and isinstance(target[1], BoundKey):
+        target = target[0], replace(target[1], is_set_aside=name.startswith(_ASIDE))
+    if target is None or name != _name(prefix, target):
         raise ValueError("the value is of another backend")
     needs_weight = is_weight(name) and not record.undone
     if needs_weight and record.weight is None:
         raise ValueError("no weight")
-    return record.target
+    return target
 
 
-def _backend(host: Any, port: Any) -> BackendKey:
+def _backend(host: Any, port: Any, containers: Any = None, *_later: Any) -> BackendKey:
     if isinstance(host, str) and is_host_name(host):
         check_port(port)
         return BackendKey(canonical_name(host), port)
-    return Backend(host, port).key  # Backend validates address and port; BackendKey does not
+    key = Backend(host, port).key  # Backend validates address and port; BackendKey does not
+    if isinstance(containers, list) and containers:
+        return BoundKey(key.address, key.port, frozenset(ContainerKey(*plain) for plain in containers))
+    return key
 
 
 def _read(value: SharedValue) -> _Record:
@@ -305,8 +446,8 @@ def _read(value: SharedValue) -> _Record:
         raise TypeError("invalid undo flag")
     target = None
     if plain_target is not None:
-        vip, address, port = plain_target[:3]
-        target = (None if vip is None else parse_key(*vip), _backend(address, port))
+        vip, *backend = plain_target
+        target = (None if vip is None else parse_key(*vip), _backend(*backend))
     user, separator, host = by.rpartition(_ON)
     override = Override(user, float(at), reason, host) if separator else Override(by, float(at), reason)
     return _Record(override, weight, target, bool(undone))

@@ -149,4 +149,4 @@ class StoreIndex:
         return self._shared.get(key)
 
     def shared(self, prefix: str) -> dict[SharedKey, SharedValue]:
-        return {key: self._shared[key] for key in sorted(self._shared) if key.name.startswith(prefix)}
+        return {key: self._shared[key] for key in sorted(key for key in self._shared if key.name.startswith(prefix))}

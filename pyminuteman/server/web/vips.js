@@ -65,7 +65,10 @@ function places(vip) {
   return [...own, ...vip.host_ports].map((place) => `${vip.protocol}://${place}`).join(", ") || vip.vip;
 }
 
-const titleOf = (backend) => (backend.name ? `${addressOf(backend)} (${backend.name})` : addressOf(backend));
+function titleOf(backend) {
+  const name = backend.name || backend.container;
+  return name ? `${addressOf(backend)} (${name})` : addressOf(backend);
+}
 
 const signed = (override) => (override.reason ? `${override.by}: ${override.reason}` : override.by);
 

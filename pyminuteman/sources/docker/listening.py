@@ -77,8 +77,8 @@ class Listening:
 def without(vips: Iterable[VIP], refusing: Collection[BackendKey]) -> tuple[VIP, ...]:
     """Set the refusing backends to weight 0. Unaffected VIPs keep their identity."""
     return tuple(
-        replace(
-            vip, backends=tuple(replace(backend, weight=0) if backend.key in refusing else backend for backend in vip.backends)
+        vip.with_backends(
+            replace(backend, weight=0, is_unready=True) if backend.key in refusing else backend for backend in vip.backends
         )
         if any(backend.key in refusing for backend in vip.backends)
         else vip

@@ -33,7 +33,7 @@ from pyminuteman.sources.document import parse_vip_with, plain_without_backends
 from pyminuteman.sources.labels import LabelPlace
 from pyminuteman.sources.lenient_json import port as port_number
 from pyminuteman.sources.tags import setting, shown_value, unexpected, wrong_settings
-from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, ContainerKey, VIPKey
 
 Row = Mapping[str, object]
 """A backend in document form."""
@@ -46,6 +46,7 @@ _ONLY_INTERNAL: Final = (
     "it is only on an internal network, where the engine publishes no port: connect it to an ordinary network too"
 )
 _LABELS_KEPT: Final = 10_000
+_NAME_MAX: Final = 255
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +99,8 @@ class _Claim:
     settings: dict[str, tuple[str, str]] = field(default_factory=dict)
     """Each setting's value and the label that set it."""
     rows: dict[tuple[object, object], tuple[str, Row]] = field(default_factory=dict)
-    containers: dict[tuple[object, object], Container] = field(default_factory=dict)
-    """The container of each row."""
+    containers: dict[tuple[object, object], tuple[Container, int]] = field(default_factory=dict)
+    """The container of each row, and the port inside it."""
 
 
 class ContainerVIPs:
@@ -205,7 +206,7 @@ class _Claims:
                 weight: object = (group.weight or 1) if has_weight else 0
                 self.starts[at] = Start(container.started_at, _ipv4_inside(container, number, self._host_network))
                 claim.rows[at] = f"container {container.name}", {**row, "weight": weight, "backup": group.backup or None}
-                claim.containers[at] = container
+                claim.containers[at] = container, number
 
     def _is_last_resort(self, container: Container) -> bool:
         return self._lists_unhealthy and container.is_unhealthy and not container.has_never_passed
@@ -240,11 +241,14 @@ class _Claims:
             document |= {name: setting(name, value) for name, value in settings.items()}
         vip = parse_vip_with(document, list(claim.rows.values()), self._problems)
         return vip.with_backends(
-            self._marked(vip, backend, claim.containers[backend.address, backend.port]) for backend in vip.backends
+            self._marked(vip, backend, *claim.containers[backend.address, backend.port]) for backend in vip.backends
         )
 
-    def _marked(self, vip: VIP, backend: Backend, container: Container) -> Backend:
-        """Add what no document can say: whether the container is stopping or unhealthy, and where the port of its check is."""
+    def _marked(self, vip: VIP, backend: Backend, container: Container, number: int) -> Backend:
+        """Add what no document can say: which container it is, whether that can serve, and where the port of its check is."""
+        host = next(iter(self._host_network.hosts), "")
+        is_unready = not container.takes_connections and not self._is_last_resort(container)
+        backend = replace(backend, container=_container_key(host, number, container), is_unready=is_unready)
         if container.phase is not Phase.RUNNING:
             backend = replace(backend, is_halted=True)
         if self._is_last_resort(container):
@@ -264,6 +268,14 @@ class _Claims:
                 self._problems.append(SourceProblem(_where(container, "check"), reason))
         # Also without a check of the VIP's own: the default check, which a source does not know, may have a port.
         return replace(backend, container_address=inside[0] if inside else "", published_ports=published)
+
+
+def _container_key(host: str, number: int, container: Container) -> ContainerKey:
+    """The name is used, because Compose keeps it when it creates a container anew. Engines do not limit its length."""
+    name = container.name
+    if len(name) > _NAME_MAX or not (name.isascii() and name.isprintable()):
+        name = container.id[:12]
+    return ContainerKey(host, number, name)
 
 
 def _ipv4_inside(container: Container, number: int, host_network: HostNetwork) -> BackendKey | None:

@@ -41,26 +41,25 @@ class BackendIndex(Generic[T]):
 
 
 class VIPsByBackend(BackendIndex[VIPKey]):
-    """The index of the desired table. It also finds the backends that a source has listed by a host name."""
+    """The index of the desired table. It also finds the backends by their host names and containers."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._by_host_name: dict[BackendKey, set[tuple[VIPKey, BackendKey]]] = {}
+        self._by_name: dict[BackendKey, set[tuple[VIPKey, BackendKey]]] = {}
 
     def add(self, user: VIPKey, backends: Collection[Backend]) -> None:
         super().add(user, backends)
         for backend in backends:
-            if backend.name:
-                self._by_host_name.setdefault(BackendKey(backend.name, backend.port), set()).add((user, backend.key))
+            if called := backend.container or backend.named_key:
+                self._by_name.setdefault(called, set()).add((user, backend.key))
 
     def remove(self, user: VIPKey, backends: Collection[Backend]) -> None:
         super().remove(user, backends)
         for backend in backends:
-            if backend.name:
-                called = BackendKey(backend.name, backend.port)
-                self._by_host_name[called].remove((user, backend.key))
-                if not self._by_host_name[called]:
-                    del self._by_host_name[called]
+            if called := backend.container or backend.named_key:
+                self._by_name[called].remove((user, backend.key))
+                if not self._by_name[called]:
+                    del self._by_name[called]
 
     def replace(self, user: VIPKey, before: Collection[Backend], after: Collection[Backend]) -> None:
         """Backends that are the same objects as before cause no work."""
@@ -70,5 +69,9 @@ class VIPsByBackend(BackendIndex[VIPKey]):
         self.add(user, new)
 
     def keys_of(self, called: BackendKey) -> set[BackendKey]:
-        """The backends that have this host name and port."""
-        return {backend for _, backend in self._by_host_name.get(called, ())}
+        """The backends that have this host name and port, or are this container."""
+        return {backend for _, backend in self._by_name.get(called, ())}
+
+    def vips_of(self, called: BackendKey) -> Collection[VIPKey]:
+        """The VIPs that have a backend with this address, host name or container."""
+        return self.users.get(called) or {vip for vip, _ in self._by_name.get(called, ())}

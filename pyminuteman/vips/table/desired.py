@@ -196,7 +196,7 @@ class DesiredTable:
         targets |= {target for target, _ in before.weights.items() ^ adjustments.weights.items()}
         targets |= {(None, backend) for backend, _ in before.silent.items() ^ adjustments.silent.items()}
         for vip, backend in targets:
-            self._dirty.update(self.vips_with(backend) if vip is None else {vip} & self._vips.keys())
+            self._dirty.update(self._index.vips_of(backend) if vip is None else {vip} & self._vips.keys())
         departed = {agent for agent, _ in before.departed.items() ^ adjustments.departed.items()}
         drained = (before.drained_agents ^ adjustments.drained_agents) | (before.cut_agents ^ adjustments.cut_agents)
         for agent in departed | drained:
@@ -341,8 +341,12 @@ class DesiredTable:
         return self._index.users.get(backend, ())
 
     def keys_of(self, called: BackendKey) -> set[BackendKey]:
-        """The backends that have this host name and port. Any other key stands for itself."""
+        """The backends that have this host name and port, or are this container. Any other key stands for itself."""
         return self._index.keys_of(called) or {called}
+
+    def backends_at(self, key: BackendKey) -> list[tuple[VIPKey, Backend]]:
+        """The backend at this address and port, as each of its VIPs has it."""
+        return [(vip, self.backend(vip, key)) for vip in self.vips_with(key)]
 
     def placed(self, backend: BackendKey) -> dict[VIPKey, str]:
         """The VIPs that have this backend, each with the backend's host (empty if unspecified)."""

@@ -11,7 +11,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, encode, fits_its_entry
 from pyminuteman.ipvs import ForwardingMethod, Persistence, Protocol, ServiceFlags
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
+from pyminuteman.vips.model import VIP, Backend, BackendKey, ContainerKey, VIPSettings
 
 PLAIN = Backend("10.0.0.5", 80)
 OF_BACKEND = {
@@ -23,6 +23,8 @@ OF_BACKEND = {
     "is_halted": True,
     "backup": True,
     "name": "web1.test",
+    "container": ContainerKey("10.0.0.9", 80, "Shop_1"),
+    "is_unready": True,
 }
 OF_SETTINGS = {
     "scheduler": "rr",

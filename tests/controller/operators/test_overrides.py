@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.claims.entries import FAULTS_KEPT
-from pyminuteman.controller.operators import forgotten
+from pyminuteman.controller.operators import forgotten, leftovers
 from pyminuteman.controller.operators import overrides as overrides
 from pyminuteman.controller.operators.overrides import Override, Overrides, read_overrides
 from pyminuteman.controller.status.snapshot import rfc3339
@@ -85,17 +85,36 @@ async def test_undoing_an_absent_or_undone_override_does_nothing() -> None:
 
 
 @on_virtual_clock
-async def test_undo_records_expire_and_active_overrides_stay() -> None:
+async def test_only_the_newest_undo_records_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overrides, "UNDONE_KEPT", 1)
+    targets = [(None, BackendKey("10.0.0.1", number)) for number in range(1, 4)]
     async with opened() as store:
-        for number in range(1, 4):
-            target = (None, BackendKey("10.0.0.1", number))
+        for at, target in enumerate(targets, 1):
             await overrides.drain(store, target, by="ann", reason="", at=1.0)
-            await overrides.undrain(store, target, by="ann", reason="", at=float(number))
-        await overrides.drain(store, NODE, by="ann", reason="", at=1.0)
-        await overrides.forget(store, before=3.0)
+            await overrides.undrain(store, target, by="ann", reason="", at=float(at))
+        undone = read_overrides(store.shared()).undone
+        await overrides.drain(store, targets[0], by="ann", reason="", at=4.0)
+        for _ in range(2):
+            await overrides.prune(store, undone)
         found = read_overrides(store.shared())
-        assert list(found.undone.values()) == [((None, BackendKey("10.0.0.1", 3)), Override("ann", 3.0))]
-        assert found.node_drains == {NODE: Override("ann", 1.0)}
+        await overrides.prune(store, found.undone)
+        assert read_overrides(store.shared()) == found
+        assert list(found.undone.values()) == [(targets[2], Override("ann", 3.0))]
+        assert found.backend_drains == {targets[0]: Override("ann", 4.0)}
+
+
+@on_virtual_clock
+async def test_a_successor_inherits_a_drain_unless_an_operator_has_undrained_it() -> None:
+    heir = NodeId(b"h" * 16)
+    async with opened() as store:
+        await overrides.drain(store, NODE, by="ann", reason="", at=1.0)
+        for old, new in (NODE, heir), (heir, NODE):  # the first disk is put back
+            for _ in range(2):
+                await leftovers.end_drain(store, old, at=2.0, successor=new)
+            assert read_overrides(store.shared()).node_drains == {new: Override("ann", 1.0)}
+        await overrides.undrain(store, heir, by="bob", reason="", at=3.0, also_unseen=True)
+        await leftovers.end_drain(store, NODE, at=4.0, successor=heir)
+        assert read_overrides(store.shared()).node_drains == {}
 
 
 @on_virtual_clock

@@ -37,6 +37,7 @@ from pyminuteman.sources.docker.containers import (
 from pyminuteman.sources.docker.labels import has_claims
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
 from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.model import ContainerKey
 from tests.support.sources.docker_containers import DRIVERS, EVERY, HERE, VIP, answer, container, reasons, state_of
 
 
@@ -686,3 +687,24 @@ def test_a_container_that_has_never_been_healthy_is_no_last_resort(history: str,
 @pytest.mark.parametrize(("failures", "health"), [(0, Verdict.UNKNOWN), (3, Verdict.BAD)])
 def test_a_pause_alone_does_not_change_a_containers_health(failures, health):
     assert container(state={"Health": {"Status": "unhealthy", "FailingStreak": failures}}).health is health
+
+
+@pytest.mark.parametrize("options", [{}, HOST_NETWORK | {"exposed": ["80/tcp"]}, MACVLAN])
+@pytest.mark.parametrize("host_network", [EVERY, replace(EVERY, only_here=True)])
+def test_all_backends_of_a_container_name_it_wherever_it_is_reached(options: dict[str, Any], host_network: HostNetwork) -> None:
+    blue = replace(container({"minuteman.name": "web", "minuteman.port": "80"}, **options), name="Blue_1")
+    (vip,) = ContainerVIPs().state([blue], host_network).vips
+    expected = ContainerKey("10.0.0.5", 80, "Blue_1"), "", False
+    assert {(backend.container, backend.name, backend.is_unready) for backend in vip.backends} == {expected}
+
+
+@pytest.mark.parametrize("change", [{"phase": Phase.STOPPING}, {"health": Verdict.UNKNOWN}])
+def test_a_container_that_stops_or_starts_is_unready(change: dict[str, Any]) -> None:
+    (vip,) = ContainerVIPs().state([replace(container(VIP), **change)], EVERY).vips
+    assert [backend.is_unready for backend in vip.backends] == [True]
+
+
+def test_a_container_with_an_overlong_name_is_known_by_its_id() -> None:
+    long = replace(container(VIP), name="x" * 300)
+    (vip,) = ContainerVIPs().state([long], EVERY).vips
+    assert [backend.container for backend in vip.backends] == [ContainerKey("10.0.0.5", 80, long.id[:12])]
