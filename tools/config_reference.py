@@ -44,9 +44,6 @@ key_file = "/etc/minuteman/cluster.key"
 [ipvs]
 managed = ["198.18.0.0/15", "fd01:c::/64"] # where VIPs may have their addresses
 
-[names]
-ipv4_range = "198.19.0.1-198.19.255.255" # the part of it for named VIPs
-
 [[source]]
 name = "files"
 place = "file:/etc/minuteman/vips.d"

@@ -32,7 +32,6 @@ _CONTAINERS: Final = SIZE - 1
 """The node whose task is a container, where there can be one."""
 _SETTINGS: Final = {
     "ipvs.managed": "198.18.0.0/15",
-    "names.ipv4_range": "198.19.0.1-198.19.255.255",
     "host.floating": floating.ADDRESS,
 }
 _POLICY: Final = f"""

@@ -16,6 +16,7 @@ from pyminuteman.kv.store import StoreLimits
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.parsing.fields import Invalid, Place, as_table, get, tables
 from pyminuteman.parsing.readers import Reader
+from pyminuteman.vips.naming.allocation import IPV4_NETWORK, IPV4_RANGE, MESOS_NETWORK, default_ipv4_range
 from pyminuteman.vips.policy import Policy, Rule
 
 T = TypeVar("T")
@@ -56,6 +57,8 @@ def read_config(document: object) -> Configuration:
     )
     if "max_loss_percent" in top.get("ipvs", {}):
         config = replace(config, ipvs=replace(config.ipvs, guards_orders=True))
+    if config.names.ipv4_range is IPV4_RANGE:  # a range that was set is another object, even if equal
+        config = replace(config, names=replace(config.names, ipv4_range=default_ipv4_range(config.ipvs.managed)))
     if not config.ipvs.managed:
         if "managed" in top.get("ipvs", {}):
             raise Invalid(
@@ -127,6 +130,11 @@ def _policy(table: Mapping[str, Any]) -> Policy:
 
 
 def managed_of(config: Configuration) -> tuple[str, ...]:
-    """The default of ``ipvs.managed``: the ranges of names, and the rules' ``vip_networks``."""
-    networks = [network for addresses in config.names.ranges for network in addresses.networks()]
+    """The default of ``ipvs.managed``: the ranges of names, and the rules' ``vip_networks``.
+
+    With the default range it includes Minuteman's network, in which users may have given VIPs fixed addresses.
+    """
+    networks: list[str] = []
+    for addresses in config.names.ranges:
+        networks += (IPV4_NETWORK, MESOS_NETWORK) if addresses is IPV4_RANGE else addresses.networks()
     return tuple(dict.fromkeys([*networks, *(text for rule in config.policy.rules for text in rule.vip_networks.texts)]))

@@ -94,9 +94,8 @@ class NamesConfig:
     """
 
     ipv4_range: AddressRange | None = setting(IPV4_RANGE, _range(IPV4))
-    """The IPv4 addresses that named VIPs get, as ``LOW-HIGH``. ``HIGH`` itself is not used. The default is in 11.0.0.0/8, which
-    is a public network; if your hosts must reach it, choose a range in 10.0.0.0/8 or 198.18.0.0/15. None means that names get
-    no IPv4 address."""
+    """The IPv4 addresses that named VIPs get, as ``LOW-HIGH``. ``HIGH`` itself is not used. If ``ipvs.managed`` has 11.0.0.0/8
+    and not the default range, names get addresses from that network instead. None means that names get no IPv4 address."""
     ipv6_range: AddressRange | None = setting(IPV6_RANGE, _range(IPV6))
     """The IPv6 addresses that named VIPs get, in the same form."""
     zone: str = setting("l4lb.minuteman", host_name)
@@ -119,7 +118,8 @@ class ReconcilerOptions:
 
     managed: tuple[str, ...] = setting((), many(network))
     """The networks in which the daemon may create, change and remove IPVS services. The default is the ranges of ``[names]``
-    and the policy's ``vip_networks``. The addresses of ``host.floating`` are always managed."""
+    and the policy's ``vip_networks``, and also 11.0.0.0/8 unless you set ``names.ipv4_range``. The addresses of
+    ``host.floating`` are always managed."""
     exclude: tuple[str, ...] = setting((), many(network))
     """Parts of the managed networks that the daemon never touches."""
     adopt: Literal["no", "desired", "everything"] = setting("no", word("no", "desired", "everything"))

@@ -22,6 +22,7 @@ from pyminuteman.membership.security.keys import Key
 
 FLOATING: Final = "host.floating"
 """The one setting of a token that a node may leave out, because it applies only to the nodes of one LAN."""
+_RANGE: Final = "names.ipv4_range"
 _PREFIX: Final = "mm1-"
 _TOKEN: Final = re.compile(rf"{_PREFIX}([\w-]+)", re.ASCII)
 _MAX_BYTES: Final = 1 << 20
@@ -43,6 +44,14 @@ class Token:
     contacts: tuple[str, ...]
     settings: Mapping[str, Any]
     has_docker: bool
+
+    @property
+    def needed_settings(self) -> dict[str, Any]:
+        """The settings without a range that is named only for nodes of 0.10.0. It would narrow the default networks."""
+        settings = dict(self.settings)
+        if "ipvs.managed" not in settings and settings.get(_RANGE) == _defaults("lan")[_RANGE]:
+            del settings[_RANGE]
+        return settings
 
     @property
     def text(self) -> str:
@@ -93,11 +102,16 @@ def _as_document(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def shared_settings(config: Configuration) -> dict[str, Any]:
-    """The settings that must be the same on all nodes, as far as they differ from the defaults."""
-    default = read_config({"node": {"profile": config.node.profile}, "cluster": {"insecure": True}})
-    defaults = dict(_flat(describe(default, secrets=True))) | {"node.profile": "lan"}
+    """The settings that must be the same on all nodes, as far as they differ from the defaults of any release."""
+    defaults = _defaults(config.node.profile) | {"node.profile": "lan"}
+    defaults[_RANGE] = object()  # a node of 0.10.0 has another default
     values = _flat(describe(config, secrets=True))
     return {key: value for key, value in values if _SHARED.fullmatch(key) and value != defaults[key]}
+
+
+def _defaults(profile: str) -> dict[str, Any]:
+    default = read_config({"node": {"profile": profile}, "cluster": {"insecure": True}})
+    return dict(_flat(describe(default, secrets=True)))
 
 
 def _flat(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:

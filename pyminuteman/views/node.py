@@ -104,15 +104,15 @@ def _held_back_elsewhere(observation: Observation, names: Names) -> schema.HeldB
 
 
 def _advice(observation: Observation) -> list[str]:
-    if not observation.has_default_range:
+    if not observation.has_implied_range:
         return []
     addresses = (address for record in observation.desired.names.values() for address in record.addresses)
     public = next((address for address in addresses if ":" not in address), None)
     if public is None:
         return []
     text = (
-        f"named VIPs get addresses such as {public} from the default range 11.0.0.0/8, which belongs to somebody else on the "
-        'Internet. Set names.ipv4_range on all nodes, for example to "198.19.0.1-198.19.255.255"'
+        f"named VIPs get addresses such as {public} from 11.0.0.0/8, which belongs to somebody else on the Internet. "
+        "To move them, add 198.19.0.0/16 to ipvs.managed on all nodes, and restart their daemons"
     )
     return [text]
 

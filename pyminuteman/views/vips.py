@@ -28,7 +28,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import Backend, BackendKey, ContainerKey, VIPKey
 from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Refusal
-from pyminuteman.vips.resolution import Exclusion, Reason, Resolution, override_targets
+from pyminuteman.vips.resolution import NO_LAST_RESORT, Exclusion, Reason, Resolution, override_targets
 from pyminuteman.vips.shown import shown_settings
 from pyminuteman.vips.table.failures import failing, outage
 from pyminuteman.vips.table.slow_start import full_weight, kernel_scheduler
@@ -265,6 +265,8 @@ class _ViewBuilder:
             return "either it is not ready, like a container that does not listen yet, or that weight was configured"
         found = self.observation.verdicts.get((exclusion.vip, exclusion.backend))
         if found is not None and found.own is None and exclusion.reason is Reason.UNHEALTHY:
+            if exclusion.detail == NO_LAST_RESORT:
+                return "; ".join(filter(None, (found.reason, NO_LAST_RESORT)))
             return exclusion.detail or found.reason
         probe = self.observation.probes.get(exclusion.backend) if exclusion.reason is Reason.EJECTED else None
         return exclusion.detail if probe is None else probe.reason

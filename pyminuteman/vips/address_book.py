@@ -145,6 +145,10 @@ class AddressBook:
             return False
         return self._ranges[name[1]].slot(address) is not None
 
+    def is_in_range(self, address: str) -> bool:
+        """Internal. Whether a name may get this address."""
+        return any(addresses.slot(address) is not None for addresses in self._ranges.values())
+
     def has(self, name: NameInFamily) -> bool:
         """Internal."""
         return name[0] in self._claimants and name[1] in self._ranges

@@ -41,9 +41,9 @@ def test_the_hosts_own_address_is_told_from_keepaliveds(present, address, is_own
 
 
 def test_only_a_cluster_with_floating_addresses_has_them_in_its_token():
-    assert shared_settings(configured(floating=[], guard=False)) == {}
+    assert "host.floating" not in shared_settings(configured(floating=[], guard=False))
     token = Token(TOKEN.keys, TOKEN.contacts, shared_settings(configured(floating=list(FLOATING))), has_docker=False)
-    assert read_token(token.text).settings == {"host.floating": list(FLOATING)}
+    assert read_token(token.text).needed_settings == {"host.floating": list(FLOATING)}
 
 
 @pytest.mark.parametrize(("address", "listen"), [("10.0.0.100", "tcp://10.0.0.100:80"), ("fd00::100", "tcp://[fd00::100]:80")])

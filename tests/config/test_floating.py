@@ -69,7 +69,7 @@ def test_only_a_daemon_with_the_key_keeps_the_right_to_raw_sockets() -> None:
         ([f"192.0.2.{number}" for number in range(17)], {}, "the limit is 16"),
         (["224.0.0.18"], {}, "is multicast"),
         (["fe80::1"], {}, "is link-local"),
-        (["11.0.0.9"], {}, "is in names.ipv4_range"),
+        (["198.19.0.9"], {}, "is in names.ipv4_range"),
         (["192.0.2.10"], {"host": {"announce": "none"}}, 'announce = "none"'),
         (["192.0.2.10"], {"host": {"setup": False}}, "setup = false"),
         (["192.0.2.10"], {"node": {"bind": "127.0.0.1", "addresses": ["192.0.2.10"]}}, "an address of this node"),

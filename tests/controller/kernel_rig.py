@@ -69,7 +69,7 @@ class Host:
 
 
 class Rig:
-    """A reconciler of 11.0.0.0/8. Further arguments are its options; all others have their defaults."""
+    """A reconciler of 11.0.0.0/8 and of the names' network. Further arguments are its options; all others have their defaults."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class Rig:
             "",
             open_table=partial(_open_table, self.kernel),
             ledger=self.ledger,
-            options=ReconcilerOptions(managed=("11.0.0.0/8",), **options),
+            options=ReconcilerOptions(managed=("11.0.0.0/8", "198.19.0.0/16"), **options),
             emit=lambda kind, *_: self.events.append(kind),
             host=self.host if host else None,
             sweeper=sweeper,

@@ -100,7 +100,7 @@ def test_connections_to_a_name_go_to_hosts_in_reach_and_those_of_a_suspect_go_on
         table.converge(found.services)
         return found
 
-    with IPVSTable(scope=Scope.networks("11.0.0.0/8")) as table, contextlib.ExitStack() as stack:
+    with IPVSTable(scope=Scope.networks("198.19.0.0/16")) as table, contextlib.ExitStack() as stack:
         well = state({})
         assert table.export() == (
             f"-A -t {ADDRESS}:80 -s rr\n-a -t {ADDRESS}:80 -r {ONE}:8080 -m -w 1\n-a -t {ADDRESS}:80 -r {TWO}:8080 -m -w 1\n"

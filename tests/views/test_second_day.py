@@ -149,8 +149,8 @@ async def test_settings_that_must_be_equal_are_compared() -> None:
 
 
 @pytest.mark.parametrize(
-    ("is_default", "address", "count"), [(True, "11.2.3.4", 1), (False, "11.2.3.4", 0), (True, "fd01::1", 0)]
+    ("is_implied", "address", "count"), [(True, "11.2.3.4", 1), (False, "11.2.3.4", 0), (True, "fd01::1", 0)]
 )
-def test_the_default_range_is_advised_against_only_if_names_use_it(is_default, address, count) -> None:
-    seen = observation(has_default_range=is_default, desired=DesiredState(names={"web": NameRecord((address,))}))
+def test_a_public_range_that_nobody_has_set_is_advised_against_only_if_names_use_it(is_implied, address, count) -> None:
+    seen = observation(has_implied_range=is_implied, desired=DesiredState(names={"web": NameRecord((address,))}))
     assert len(status_view(seen).advice) == count

@@ -79,6 +79,9 @@ def collision(vip_range: IPv4Network, routes: Iterable[IPv4Network]) -> IPv4Netw
 
 
 def settings_of_range(vip_range: IPv4Network) -> dict[str, Any]:
-    """The settings that give the upper half to names, and leave the lower half for VIPs with fixed addresses."""
+    """The settings that give the upper half to names, and leave the lower half for VIPs with fixed addresses.
+
+    The range of names is written even if it is the default, because 0.10.0 would serve no name with this file otherwise.
+    """
     _, named = vip_range.subnets()
     return {"ipvs.managed": [str(vip_range), *IPV6_RANGE.networks()], "names.ipv4_range": f"{named[1]}-{named[-1]}"}

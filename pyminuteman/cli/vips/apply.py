@@ -23,6 +23,7 @@ from pyminuteman.cli.kernel_table.scopes import parse_scope
 from pyminuteman.cli.options import Seconds
 from pyminuteman.cli.terminal import err
 from pyminuteman.cli.vips import options as vips_options
+from pyminuteman.cli.vips.name_ranges import book_for, former_services
 from pyminuteman.cli.vips.ownership import Ownership
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_effect
@@ -114,12 +115,12 @@ def apply_command(
             raise click.UsageError(f"{name} requires --watch")
     if check_interval is not None and check is None:
         raise click.UsageError("--check-interval requires --check")
-    table = DesiredTable(own_addresses=addresses or outward_addresses())
+    scope = parse_scope(scope_words) if scope_words else None
+    table = DesiredTable(own_addresses=addresses or outward_addresses(), book=book_for(scope_words))
     table.masquerading = found_masquerading(application.netns)
     saved = SavedAddresses(_SAVED_ADDRESSES)
     saved.load()
     source_set = SourceSet(factories, table.set_unknown, saved, addresses)
-    scope = parse_scope(scope_words) if scope_words else None
     if watch:
         from pyminuteman.cli.vips.watch import WatchCommand  # noqa: PLC0415 - imports the daemon's control loop
 
@@ -195,14 +196,15 @@ def _once(
         for resolution in state.resolutions.values()
         for service, _ in resolution.services
     }
-    scope = given or Scope.services(drains)
+    moved = former_services(state, given)
+    scope = given or Scope.services(moved.union(drains))
     policy = DrainPolicy(timeout_of=lambda key: drains.get(key, drain_seconds))
     with application.backend() as backend:
         snapshot = IPVSTable(scope=scope, backend=backend).snapshot()
         undesired = undesired_services(snapshot, services, scope)
         kept = [key for key in undesired if state.may_want(key)]
         gone = [key for key in undesired if not state.may_want(key)]
-        loss = shrinkage(snapshot, Snapshot.of(services), scope - Scope.services(kept))
+        loss = shrinkage(snapshot, Snapshot.of(services), scope - Scope.services(moved.union(kept)))
         if loss.exceeds(max_loss_percent) and not is_last and not yes:
             return exit_codes.PARTIAL
         open_table = partial(

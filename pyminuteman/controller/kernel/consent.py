@@ -1,21 +1,23 @@
 """Decides which services of one table may shrink without being held back, because somebody has ordered or confirmed it.
 
 The ledger remembers who defined each service, and which confirmations this table has seen. A host that was away therefore
-knows what a missing VIP means, and no confirmation counts twice.
+knows what a missing VIP means, and no confirmation counts twice. It also has the addresses of names, so a name
+that has moved, even across a restart, is not taken for a loss.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from pyminuteman.addresses import address_family
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS, Unsettled
 from pyminuteman.controller.kernel.intentions import Author, Intentions, listed_backends, read_sizes
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution
-from pyminuteman.vips.table.desired import DesiredState
+from pyminuteman.vips.table.desired import DesiredState, NameRecord
 from pyminuteman.vips.table.sorted_map import differing
 
 
@@ -38,9 +40,11 @@ class Consent:
         self._listed: dict[ServiceKey, int] = {}
         self._behind_ports: dict[ServiceKey, list[ServiceKey]] = {}
         """For each host port, the last services of its VIP. A confirmation from another host names only those."""
+        self._moved: set[ServiceKey] = set()
 
     def follow(self, state: DesiredState, intentions: Intentions, unsettled: Unsettled, now: float) -> None:
         """Prepare a sync. ``unsettled`` has the services that it leaves alone, because a source cannot be read."""
+        self._note_moves(state.names)
         self._note_authors(state, intentions)
         self._note_ports(state)
         if intentions.written != self._intentions.written:
@@ -61,6 +65,10 @@ class Consent:
             return False  # its author still wants it, and the policy may be the mistake
         return author in self._giving_orders
 
+    def has_moved(self, key: ServiceKey) -> bool:
+        """Whether it is the service of a name that is now served at another address."""
+        return key in self._moved
+
     def is_confirmed(self, key: ServiceKey) -> bool:
         return any(map(self._is_permitted, (key, *self._behind_ports.get(key, ()))))
 
@@ -73,6 +81,12 @@ class Consent:
         for key, permit in tuple(self._permits.items()):
             if key not in unsettled and self._listed.get(key, 0) <= permit.size:
                 del self._permits[key]
+
+    def _note_moves(self, names: Mapping[str, NameRecord]) -> None:
+        self._moved = {key for key in self._moved if key in self._ledger}
+        before, after = differing(self._ledger.names, names)
+        for name in before.keys() & after.keys():
+            self._moved.update(_left_behind(before[name], after[name]))
 
     def _note_ports(self, state: DesiredState) -> None:
         before, self._behind_ports = self._behind_ports, {}
@@ -90,6 +104,7 @@ class Consent:
         for vip in changed.keys() | moved.keys():
             for service, _ in state.resolutions[vip].services:
                 self._ledger.note_author(service.key, intentions.authors.get(vip))
+                self._moved.discard(service.key)  # another VIP has the address now
 
     def _open_permits(self, confirmations: Mapping[str, bytes], now: float) -> None:
         for name in confirmations.keys() - self._ledger.confirmations:
@@ -100,3 +115,13 @@ class Consent:
                 smallest = size if earlier is None else min(size, earlier.size)
                 self._permits[key] = _Permit(smallest, now + QUIET_SECONDS)
         self._ledger.note_confirmations(frozenset(confirmations))
+
+
+def _left_behind(before: NameRecord, after: NameRecord) -> Iterator[ServiceKey]:
+    """The services of a name that have a successor at another address."""
+    families = set(map(address_family, after.addresses))
+    for address in set(before.addresses).difference(after.addresses):
+        if address_family(address) in families:
+            yield from (
+                ServiceKey(protocol, address, port) for protocol, port in before.ports if (protocol, port) in after.ports
+            )

@@ -18,7 +18,7 @@ _WHY: Final = (
     "packets from a container or another machine to a VIP pass through INPUT, and then through OUTPUT on their way to "
     "the backend. The replies pass through FORWARD or INPUT. To test this, run `minuteman trace VIP --from CONTAINER`"
 )
-_DEFAULT_NETWORK: Final = "11.0.0.0/8"
+_DEFAULT_NETWORK: Final = "198.18.0.0/15"
 _ELSEWHERE: Final = {4: "192.0.2.1", 6: "2001:db8::1"}
 """Addresses for documentation (RFC 5737 and 3849), which the default route leads to."""
 _CLIENT_PORT, _SERVER_PORT = 49152, 49153

@@ -20,7 +20,7 @@ def add_settings(document: dict[str, Any], token: Token, *, has_kernel: bool) ->
     Raises:
         ConfigurationError: It has another value for one of them.
     """
-    for key, value in token.settings.items():
+    for key, value in token.needed_settings.items():
         if key == FLOATING and not (has_kernel and _inherits_floating(document.get("host", {}))):
             continue
         *sections, name = key.split(".")

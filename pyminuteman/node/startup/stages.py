@@ -54,7 +54,7 @@ from pyminuteman.node.tasks.traffic_watch import watch_traffic
 from pyminuteman.node.tasks.unsaved import UnsavedFiles
 from pyminuteman.node.waits import Waits
 from pyminuteman.sources.base import SourceState
-from pyminuteman.vips.naming.allocation import IPV4_RANGE
+from pyminuteman.vips.naming.allocation import MESOS_RANGE
 
 if TYPE_CHECKING:
     from pyminuteman.controller.floating.keeper import LanKeeper
@@ -241,7 +241,7 @@ def make_interfaces(request: Request, host: Host, loop: Loop) -> Interfaces:
         engine=config.store.engine,
         zone=config.names.zone,
         dns_bind=config.names.dns_bind,
-        has_default_range=config.names.ipv4_range is IPV4_RANGE,  # a range that was set is another object, even if equal
+        has_implied_range=config.names.ipv4_range is MESOS_RANGE,  # a range that was set is another object, even if equal
         outcomes=lambda: connections.reading.backends,
         dns_metrics=names.metrics if names else dict,
         reporters=[host_fault_problems, notices.problems, common.problems],

@@ -77,6 +77,7 @@ class Candidate(NamedTuple):
         of_host: The trouble of its host: NONE, SUSPECTED or DOWN.
         of_server: Its own trouble.
         trouble: The worse of those two.
+        has_long_failed: Whether it has long failed its check while another passed, so that the check is not wrong about it.
     """
 
     backend: Backend
@@ -84,6 +85,7 @@ class Candidate(NamedTuple):
     of_host: Trouble = Trouble.NONE
     of_server: Trouble = Trouble.NONE
     trouble: Trouble = Trouble.NONE
+    has_long_failed: bool = False
 
 
 class Choice(NamedTuple):
@@ -202,6 +204,7 @@ def _nearest(used: Sequence[Candidate], candidates: Sequence[Candidate], is_near
 
 def _last_resort(wanted: Sequence[Candidate]) -> Choice:
     """All backends are proved bad. The proof may be wrong, so the VIP *fails open*: it uses those most likely to work."""
+    wanted = [candidate for candidate in wanted if not candidate.has_long_failed]
     if not wanted:
         return Choice(())
 

@@ -11,8 +11,8 @@ history-independent hashing with linear probing (Blelloch and Golovin, FOCS 2007
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
-from ipaddress import IPv4Address, IPv6Address, summarize_address_range
+from collections.abc import Callable, Iterable
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_network, summarize_address_range
 from typing import Final, NamedTuple, Self
 
 from pyminuteman.addresses import IPV4, format_address, parse_address
@@ -75,12 +75,27 @@ def _is_network(low: int, last: int) -> bool:
     return size & (size - 1) == 0 and low % size == 0
 
 
-IPV4_RANGE: Final = AddressRange.parse("11.0.0.0", "11.255.255.254")
-"""Minuteman's range. It is public address space: choose 10.x or 198.18.0.0/15 if hosts must reach the real 11.0.0.0/8."""
+IPV4_RANGE: Final = AddressRange.parse("198.19.0.1", "198.19.255.255")
+"""The default, which ``minuteman init`` proposes too. It belongs to nobody on the Internet (RFC 2544)."""
+IPV4_NETWORK: Final = "198.19.0.0/16"
+MESOS_RANGE: Final = AddressRange.parse("11.0.0.0", "11.255.255.254")
+"""The range of Mesos's Minuteman and of dcos-net, and the default of 0.10.0. It is public address space."""
+MESOS_NETWORK: Final = "11.0.0.0/8"
 IPV6_RANGE: Final = AddressRange.parse("fd01:c::", "fd01:c::ffff:ffff:ffff:ffff")
-"""dcos-net's range."""
+"""dcos-net's range. These are unique local addresses, which the Internet does not route (RFC 4193)."""
 DEFAULT_ZONE: Final = "l4lb.minuteman.internal"
 """The DNS zone of names. ``internal`` is reserved for private use (ICANN, 2024): no resolver finds it elsewhere."""
+
+
+def default_ipv4_range(allowed: Iterable[str]) -> AddressRange:
+    """The range of names if none is given, and VIPs are limited to these networks.
+
+    A user who allows Minuteman's network and not ours has chosen it. The names would otherwise not be served at all.
+    """
+    networks = [network for text in allowed if isinstance(network := ip_network(text, strict=False), IPv4Network)]
+    if any(network.overlaps(IPv4Network(IPV4_NETWORK)) for network in networks):
+        return IPV4_RANGE
+    return MESOS_RANGE if any(network.overlaps(IPv4Network(MESOS_NETWORK)) for network in networks) else IPV4_RANGE
 
 
 class Allocation:

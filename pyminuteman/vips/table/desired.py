@@ -192,6 +192,7 @@ class DesiredTable:
         targets |= (before.ejected ^ adjustments.ejected) | (before.waiting ^ adjustments.waiting)
         targets |= (before.other_roles ^ adjustments.other_roles) | (before.cut ^ adjustments.cut)
         targets |= (before.excused ^ adjustments.excused) | (before.spared ^ adjustments.spared)
+        targets |= before.long_failing ^ adjustments.long_failing
         targets |= {target for target, _ in before.troubles.items() ^ adjustments.troubles.items()}
         targets |= {target for target, _ in before.weights.items() ^ adjustments.weights.items()}
         targets |= {(None, backend) for backend, _ in before.silent.items() ^ adjustments.silent.items()}

@@ -32,7 +32,7 @@ class Run:
     """One run of a node that has the VIP and its port."""
 
     def __init__(self, kernel: FakeKernel, ledger: Path | None = None, *, is_host: bool = True) -> None:
-        options = ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0, max_loss_percent=10)
+        options = ReconcilerOptions(managed=("11.0.0.0/8", "198.19.0.0/16"), drain_seconds=0, max_loss_percent=10)
         self.kernel_sync = KernelSync(Ledger(ledger), options, has_host_ports=is_host)
         self.table = IPVSTable(scope=self.kernel_sync.scope, drain=self.kernel_sync.drain_policy, backend=kernel)
         self.desired = DesiredTable()

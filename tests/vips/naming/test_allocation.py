@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.vips.model import InvalidVIPError
-from pyminuteman.vips.naming.allocation import IPV4_RANGE, IPV6_RANGE, AddressRange, Allocation
+from pyminuteman.vips.naming.allocation import IPV4_RANGE, IPV6_RANGE, MESOS_RANGE, AddressRange, Allocation
 
 TINY = AddressRange.parse("11.0.0.0", "11.0.0.12")
 """Twelve addresses: names collide, wrap around its end, and find no place."""
@@ -256,6 +256,6 @@ def test_a_range_is_two_addresses_of_one_family_in_order(low: str, high: str, re
 
 
 def test_a_range_goes_up_to_but_without_its_high_end() -> None:
-    assert (IPV4_RANGE.family, IPV4_RANGE.size, IPV4_RANGE.slot("11.255.255.254")) == (IPV4, 2**24 - 2, None)
+    assert (MESOS_RANGE.family, MESOS_RANGE.size, MESOS_RANGE.slot("11.255.255.254")) == (IPV4, 2**24 - 2, None)
     assert (IPV6_RANGE.family, IPV6_RANGE.size, IPV6_RANGE.address(1)) == (IPV6, 2**64 - 1, "fd01:c::1")
-    assert IPV4_RANGE.slot("11.255.255.253") == IPV4_RANGE.size - 1
+    assert MESOS_RANGE.slot("11.255.255.253") == MESOS_RANGE.size - 1

@@ -28,7 +28,7 @@ def some_adjustments(dice):
         return dice.choice([None, WEB.key]), key()
 
     samples = {name: frozenset({target()}) for name in ("unhealthy", "drained", "ejected", "waiting", "other_roles")}
-    samples |= {name: frozenset({(WEB.key, key())}) for name in ("excused", "spared")}
+    samples |= {name: frozenset({(WEB.key, key())}) for name in ("excused", "spared", "long_failing")}
     samples |= {
         "drained_agents": frozenset({dice.choice([*HOSTS, "10.0.0.2"])}),
         "weights": {target(): dice.randrange(3)},

@@ -1,6 +1,6 @@
 """Recognises backends that fail a VIP's check only because they have another role, as a replica has. Pure.
 
-This changes no traffic. It keeps a healthy primary with its replicas from being reported as a problem.
+That keeps a healthy primary with its replicas from being reported as a problem. Only :func:`is_primary` affects traffic.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.evidence.shared_results import Pair, VIPVerdict
 from pyminuteman.ipvs import Protocol
+from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
 
 
@@ -42,6 +43,16 @@ def possible_replicas(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) 
         if table.vips[vip].settings.refuses:
             found.add((vip, key))
     return found
+
+
+def is_primary(key: BackendKey, verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> bool:
+    """Whether it is the only backend that passes the check of a VIP which refuses when all fail."""
+
+    def passes(vip: VIPKey, backend: BackendKey) -> bool:
+        return verdicts.get((vip, backend), VIPVerdict()).verdict is Verdict.GOOD
+
+    strict = (table.vips[vip] for vip in table.vips_with(key) if table.vips[vip].settings.refuses and passes(vip, key))
+    return any(sum(passes(vip.key, backend.key) for backend in vip.backends) == 1 for vip in strict)
 
 
 def _with_verdict(verdicts: Mapping[Pair, VIPVerdict], verdict: Verdict) -> list[Pair]:

@@ -38,7 +38,9 @@ from pyminuteman.controller.backends.checks.vip_verdicts import VIPVerdicts
 from pyminuteman.controller.backends.decision import CheckDecision, Decision, Fault
 from pyminuteman.controller.backends.evidence.shared_results import (
     BAD,
+    COPY,
     GOOD,
+    LONG_FAILURE,
     NO_VERDICT,
     OBJECTION,
     OF_VIP,
@@ -73,7 +75,6 @@ _OF_DEFAULT: Final = (UNHEALTHY, GOOD, BAD)
 _FAILURES: Final = (UNHEALTHY, BAD)
 _INDEXED: Final = (UNHEALTHY, BAD, OF_VIP)
 _DISPENSABLE: Final = (GOOD, OFF)
-_COPY: Final = "-default/"
 _PATH_MAX: Final = 100
 _NAMED: Final = re.compile(rf"^\[(?:tcp|http:(/[!-~]{{0,{_PATH_MAX}}}))\] ")
 
@@ -108,9 +109,11 @@ class Verdicts:
             keys = {entry.key for prefix in _INDEXED for entry in self._store.entries(prefix)}
             keys.update(self._published, self._own_checks.published_keys())
         for key in keys:
+            if LONG_FAILURE in key:
+                continue  # these are looked up beside a failure
             said = {node: value[:REASON_MAX_BYTES] for node, value in self._store.get_all(key).items()}
             prefix, backend = parse_key(key)
-            if prefix.startswith(OF_VIP) and not prefix.endswith(_COPY):
+            if prefix.startswith(OF_VIP) and not prefix.endswith(COPY):
                 self._own_checks.hear(prefix, backend, said)
             elif said:
                 self._published[key] = prefix, backend, said
@@ -177,7 +180,7 @@ class Verdicts:
         return [
             (vip, node)
             for vip in self._table.vips_with(backend)
-            if prefix == prefix_of(vip, _COPY)
+            if prefix == prefix_of(vip, COPY)
             if not self._has_checker(vip, backend)
             for node in nodes
             if node in self._nodes.copiers.get(vip, ())
@@ -208,7 +211,7 @@ class Verdicts:
             if not self._has_checker(*pair):
                 kept_until[pair] = inf
                 if self._me in self._nodes.copiers.get(pair[0], ()):
-                    self._copies[key_of_result(pair, _COPY)] = encode((found or last).reason)
+                    self._copies[key_of_result(pair, COPY)] = encode((found or last).reason)
             elif found is None:
                 until = min(previous.kept_until.get(pair, now), now + HANDOVER_SECONDS)
                 if until <= now:
@@ -268,6 +271,11 @@ class Verdicts:
         """What this node has published of these checks, which belong to one VIP."""
         return self._stored(map(key_of_result, pairs))
 
+    def stored_long_failures(self) -> dict[str, bytes]:
+        """The marks that this node has published before its start."""
+        own = {} if self._store is None else self._store.own()
+        return {key: own[key] for key in own if LONG_FAILURE in key and key.startswith(OF_VIP)}
+
     def stored_defaults(self, passes: Iterable[str]) -> dict[str, bytes]:
         """What this node has published of some default checks. Each is given by the key that its pass has."""
         wanted = set(passes)
@@ -313,10 +321,11 @@ def fitting(results: dict[str, bytes], room: int) -> tuple[Mapping[str, bytes], 
         return results, 0
     # Each search begins at the end, where the passes are, and stops as soon as it has made enough room.
     dispensable = (key for key in reversed(results) if key.startswith(_DISPENSABLE))
+    marks = (key for key in reversed(results) if LONG_FAILURE in key)  # they matter only once all backends fail
     passes = (key for key in reversed(results) if not results[key] and not key.startswith(_DISPENSABLE))
-    failures = (key for key in reversed(results) if results[key])
+    failures = (key for key in reversed(results) if results[key] and LONG_FAILURE not in key)
     kept, missed = results.copy(), 0
-    for key in islice(chain(dispensable, passes, failures), len(results) - room):
+    for key in islice(chain(dispensable, marks, passes, failures), len(results) - room):
         del kept[key]
         missed += not key.startswith(_DISPENSABLE)
     return kept, missed

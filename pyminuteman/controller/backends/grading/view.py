@@ -38,7 +38,7 @@ class DecisionView:
         if not weight:
             return False
         if not vip.settings.refuses:
-            return True  # it is used at least as a last resort
+            return not self.decision.adjustments.has_long_failed(vip.key, backend)  # any other is at least a last resort
         pair = vip.key, backend.key
         return pair not in self.decision.adjustments.unhealthy and self.decision.trouble(pair) is not Trouble.UNCHECKED
 
