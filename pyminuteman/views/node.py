@@ -23,8 +23,8 @@ from pyminuteman.controller.status.snapshot import Observation, RunnerStatus, rf
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.problems import node_state, problems, source_state
 from pyminuteman.views.summary import summary_view
+from pyminuteman.views.targets import places_of
 from pyminuteman.vips.choosing.containers import container_names, containers_of
-from pyminuteman.vips.choosing.host_names import places_in
 from pyminuteman.vips.resolution import BackendTarget
 
 T = TypeVar("T")
@@ -233,7 +233,7 @@ def drains_view(observation: Observation) -> schema.Drains:
 
 
 def _now_at(observation: Observation, target: BackendTarget) -> list[str]:
-    places = places_in(observation.desired.resolutions, target) if containers_of(target[1]) else []
+    places = places_of(observation, target) if containers_of(target[1]) else []
     return sorted({str(backend.key) for _, backend in places if backend.container})
 
 
@@ -245,8 +245,7 @@ def _unmatched(observation: Observation) -> list[schema.Unmatched]:
     for vip, resolution in observation.desired.resolutions.items() if targets else ():
         for backend in resolution.vip.backends:
             targets.difference_update(product((vip, None), (backend.key, backend.named_key)))
-    resolutions = observation.desired.resolutions
-    targets -= {target for target in targets if containers_of(target[1]) and places_in(resolutions, target)}
+    targets -= {target for target in targets if containers_of(target[1]) and places_of(observation, target)}
     return [
         schema.Unmatched(
             backend=str(key),

@@ -13,8 +13,8 @@ from pyminuteman.controller.operators.overrides import OverrideTarget, drain_mea
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.traffic import service_text
-from pyminuteman.vips.choosing.containers import bind, orders_meant
-from pyminuteman.vips.choosing.host_names import parse_backend, places_in
+from pyminuteman.vips.choosing.containers import bind, covers, orders_meant
+from pyminuteman.vips.choosing.host_names import keys_of, parse_backend
 from pyminuteman.vips.model import Backend, InvalidVIPError, VIPKey
 from pyminuteman.vips.resolution import BackendTarget, Resolution
 
@@ -103,7 +103,13 @@ def find_drained(target: OverrideTarget, observation: Observation) -> OverrideTa
 
 def places_of(observation: Observation, target: BackendTarget) -> list[tuple[Resolution, Backend]]:
     """A backend behind each of the VIPs that are meant. A host name means the backends at all of its addresses."""
-    return places_in(observation.desired.resolutions, target)
+    only, called = target
+    resolutions = observation.desired.resolutions
+    keys = keys_of(called, (resolution.vip for resolution in resolutions.values()))
+    meant = (resolution for vip, resolution in resolutions.items() if only in {None, vip})
+    return [
+        (resolution, backend) for resolution in meant for backend in resolution.vip.backends if covers(called, keys, backend)
+    ]
 
 
 def find_target(node: str, backend: str, vip: str, observation: Observation) -> OverrideTarget:

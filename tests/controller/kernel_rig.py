@@ -69,7 +69,7 @@ class Host:
 
 
 class Rig:
-    """A reconciler of 11.0.0.0/8 and of the names' network. Further arguments are its options; all others have their defaults."""
+    """A reconciler of 11.0.0.0/8 and of the names' network. Further arguments are options that differ from the defaults."""
 
     def __init__(
         self,

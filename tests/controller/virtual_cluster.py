@@ -36,7 +36,9 @@ from pyminuteman.vips.policy import Networks, Policy, Rule
 from pyminuteman.vips.table.desired import DesiredTable
 from tests.controller.kernel_rig import Rig
 
-POLICY = Policy((Rule(vip_networks=Networks("11.0.0.0/8", "12.0.0.0/8", "198.19.0.0/16"), backend_networks=Networks("10.0.0.0/8")),))
+POLICY = Policy(
+    (Rule(vip_networks=Networks("11.0.0.0/8", "12.0.0.0/8", "198.19.0.0/16"), backend_networks=Networks("10.0.0.0/8")),)
+)
 HOST = ContextVar("the host that sends a probe", default=0)
 
 

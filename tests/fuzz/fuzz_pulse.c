@@ -52,7 +52,8 @@ static void seal_with_a_key(const uint8_t *data, size_t size)
 	if (pmm_ring_open(receiver, datagram, sealed, plain, sizeof(plain), &opened) >= 0)
 		abort();
 	datagram[wrong] ^= 4;
-	if (pmm_ring_open(receiver, datagram, sealed, plain, sizeof(plain), &opened) != (int64_t)size || memcmp(plain, data, size))
+	if (pmm_ring_open(receiver, datagram, sealed, plain, sizeof(plain), &opened) != (int64_t)size ||
+	    memcmp(plain, data, size))
 		abort();
 }
 

@@ -59,6 +59,7 @@ class Challenge(NamedTuple):
 
 
 def is_challenge(received: Received) -> bool:
+    """Whether this is a challenge, which its number tells from an ordinary probe."""
     match received.messages:
         case (Probe(number),):
             return number >= _NUMBER_MIN

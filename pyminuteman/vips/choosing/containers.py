@@ -13,8 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from pyminuteman.vips.model import Backend, BackendKey, ContainerKey
-from pyminuteman.vips.resolution import BackendTarget
+from pyminuteman.vips.model import Backend, BackendKey, BackendTarget, ContainerKey
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,7 +82,8 @@ async def watched(starting):
 
 @on_virtual_clock
 async def test_replicas_stay_out_on_every_host_whoever_reboots_or_joins(hosts):
-    async with hosts() as (fleet, one, two):
+    async with hosts() as (fleet, *nodes):
+        one, two = nodes
         one = await reboot(fleet, one, database())
         await stop_primary(fleet)
         assert used(one, two) == {11}
@@ -98,7 +99,8 @@ async def test_replicas_stay_out_on_every_host_whoever_reboots_or_joins(hosts):
 
 @on_virtual_clock
 async def test_the_only_host_remembers_across_a_reboot(hosts):
-    async with hosts() as (fleet, one, two):
+    async with hosts() as (fleet, *nodes):
+        one, two = nodes
         await fleet.end(two, "leave")
         await stop_primary(fleet)
         for _ in range(2):
@@ -136,7 +138,7 @@ async def test_replicas_stay_out_whatever_becomes_of_the_primary(hosts, how):
         for node in (one, two):
             states = node.runner.controller.states
             assert all(states.is_ruled_out(database(), backend) for backend in database(12, 13).backends)
-            assert not [backend for backend in states.usable(database(12, 13), 2)], "no second chance leads to them"
+            assert not list(states.usable(database(12, 13), 2)), "no second chance leads to them"
             (shown,) = backends_view(await node.status.observe()).vips
             assert all(NO_LAST_RESORT in row.detail for row in shown.backends if row.address != "10.0.0.11")
 
