@@ -28,7 +28,6 @@ WHY: Final = (
 )
 _KEEPALIVE_SECONDS: Final = 7200
 """Linux's default (TCP_KEEPALIVE_TIME). Containers and other machines have it even if the host has lowered its own."""
-_IDENTITY: Final = "host.idle_timeout"
 
 
 def timeout_above(keepalive_seconds: int) -> int:
@@ -47,6 +46,7 @@ class IdleTimeoutStep:
     """
 
     name = "idle timeout"
+    identity = "host.idle_timeout"
 
     def __init__(
         self,
@@ -61,7 +61,9 @@ class IdleTimeoutStep:
         try:
             return self._check()
         except HostSetupError as error:  # the other steps report the cause
-            return Finding(_IDENTITY, Severity.INFO, f"the timeout for idle connections was not checked: {error.reason}", WHY)
+            return Finding(
+                self.identity, Severity.INFO, f"the timeout for idle connections was not checked: {error.reason}", WHY
+            )
 
     def _check(self) -> Finding:
         with self._kernel() as kernel:
@@ -69,15 +71,15 @@ class IdleTimeoutStep:
             what = f"IPVS forgets an idle TCP connection after {seconds} s"
             if seconds != DEFAULT_SECONDS:
                 self.is_settled = True
-                return Finding(_IDENTITY, Severity.OK, what, WHY)
+                return Finding(self.identity, Severity.OK, what, WHY)
             services = frozenset(kernel.rates())
         wanted = self._wanted_seconds()
         command = f"minuteman ipvs timeouts --tcp {wanted}"
         if others := self._of_others(services):
             what += f", and that stays, because another program has {abbreviate(sorted(others))}"
             fix = f"if a longer time suits that program too, set ipvs.tcp_timeout_seconds = {wanted}, or type: {command}"
-            return Finding(_IDENTITY, Severity.INFO, what, WHY, fix)
-        return Finding(_IDENTITY, Severity.WARNING, f"{what}, before TCP's first keepalive", WHY, command, fixable=True)
+            return Finding(self.identity, Severity.INFO, what, WHY, fix)
+        return Finding(self.identity, Severity.WARNING, f"{what}, before TCP's first keepalive", WHY, command, fixable=True)
 
     def apply(self) -> None:
         wanted = self._wanted_seconds()

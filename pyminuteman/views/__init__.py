@@ -2,5 +2,6 @@
 
 - ``node``, ``vips`` and ``traffic`` make the responses. ``vip_state`` gives each VIP its state.
 - ``problems/`` lists what does not work, and ``summary`` says that in a few words.
-- ``not_balanced`` explains to a program why its VIPs do not work, and ``targets`` finds what an operation names.
+- ``not_balanced`` explains to a program why its VIPs do not work.
+- ``targets`` finds what an operation names, and ``places`` the backends that this stands for.
 """

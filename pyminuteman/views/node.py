@@ -21,9 +21,9 @@ from pyminuteman.controller.members.names import Names
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.controller.status.snapshot import Observation, RunnerStatus, rfc3339
 from pyminuteman.membership import MemberStatus, Record
+from pyminuteman.views.places import places_of
 from pyminuteman.views.problems import node_state, problems, source_state
 from pyminuteman.views.summary import summary_view
-from pyminuteman.views.targets import places_of
 from pyminuteman.vips.choosing.containers import container_names, containers_of
 from pyminuteman.vips.resolution import BackendTarget
 

@@ -12,11 +12,12 @@ from pyminuteman.controller.node_api import NoSuchThing
 from pyminuteman.controller.operators.overrides import OverrideTarget, drain_meant
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus, Record
+from pyminuteman.views.places import places_of
 from pyminuteman.views.traffic import service_text
-from pyminuteman.vips.choosing.containers import bind, covers, orders_meant
-from pyminuteman.vips.choosing.host_names import keys_of, parse_backend
-from pyminuteman.vips.model import Backend, InvalidVIPError, VIPKey
-from pyminuteman.vips.resolution import BackendTarget, Resolution
+from pyminuteman.vips.choosing.containers import bind, orders_meant
+from pyminuteman.vips.choosing.host_names import parse_backend
+from pyminuteman.vips.model import InvalidVIPError, VIPKey
+from pyminuteman.vips.resolution import BackendTarget
 
 _TEXT_MAX: Final = 500
 _REASON_MAX: Final = 500
@@ -99,17 +100,6 @@ def find_backend(text: str, vip_text: str, observation: Observation) -> BackendT
 def find_drained(target: OverrideTarget, observation: Observation) -> OverrideTarget:
     """The target of the drain that is meant, or the same one if there is none."""
     return drain_meant(target, {drained: progress.drain for drained, progress in observation.drain_progress.items()})
-
-
-def places_of(observation: Observation, target: BackendTarget) -> list[tuple[Resolution, Backend]]:
-    """A backend behind each of the VIPs that are meant. A host name means the backends at all of its addresses."""
-    only, called = target
-    resolutions = observation.desired.resolutions
-    keys = keys_of(called, (resolution.vip for resolution in resolutions.values()))
-    meant = (resolution for vip, resolution in resolutions.items() if only in {None, vip})
-    return [
-        (resolution, backend) for resolution in meant for backend in resolution.vip.backends if covers(called, keys, backend)
-    ]
 
 
 def find_target(node: str, backend: str, vip: str, observation: Observation) -> OverrideTarget:

@@ -76,7 +76,7 @@ def test_show_as_ipvsadm_lines_is_what_the_kernel_would_have(vips: Vips) -> None
 
 def test_a_name_is_shown_with_its_addresses(vips: Vips) -> None:
     shown = vips("show", web=NAMED).stdout.splitlines()
-    assert shown[0].startswith("tcp:///web@minuteman:80 at 11.")
+    assert shown[0].startswith("tcp:///web@minuteman:80 at 198.19.")
     assert ", [fd01:c::" in shown[0]
     rules = vips("show", "-o", "ipvsadm", web=NAMED).stdout.splitlines()
     assert [line.split()[0] for line in rules] == ["-A", "-a", "-A", "-a"]

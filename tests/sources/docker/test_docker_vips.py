@@ -690,7 +690,7 @@ def test_a_pause_alone_does_not_change_a_containers_health(failures, health):
 
 
 @pytest.mark.parametrize("options", [{}, HOST_NETWORK | {"exposed": ["80/tcp"]}, MACVLAN])
-@pytest.mark.parametrize("host_network", [EVERY, replace(EVERY, only_here=True)])
+@pytest.mark.parametrize("host_network", [HERE, replace(HERE, only_here=True)])
 def test_all_backends_of_a_container_name_it_wherever_it_is_reached(options: dict[str, Any], host_network: HostNetwork) -> None:
     blue = replace(container({"minuteman.name": "web", "minuteman.port": "80"}, **options), name="Blue_1")
     (vip,) = ContainerVIPs().state([blue], host_network).vips
@@ -700,11 +700,11 @@ def test_all_backends_of_a_container_name_it_wherever_it_is_reached(options: dic
 
 @pytest.mark.parametrize("change", [{"phase": Phase.STOPPING}, {"health": Verdict.UNKNOWN}])
 def test_a_container_that_stops_or_starts_is_unready(change: dict[str, Any]) -> None:
-    (vip,) = ContainerVIPs().state([replace(container(VIP), **change)], EVERY).vips
+    (vip,) = ContainerVIPs().state([replace(container(VIP), **change)], HERE).vips
     assert [backend.is_unready for backend in vip.backends] == [True]
 
 
 def test_a_container_with_an_overlong_name_is_known_by_its_id() -> None:
     long = replace(container(VIP), name="x" * 300)
-    (vip,) = ContainerVIPs().state([long], EVERY).vips
+    (vip,) = ContainerVIPs().state([long], HERE).vips
     assert [backend.container for backend in vip.backends] == [ContainerKey("10.0.0.5", 80, long.id[:12])]

@@ -130,7 +130,12 @@ async def outcome(cluster):
             {service: {row.address: row.weight for row in rows.destinations} for service, rows in statistics.items()},
             steering.checks(),
             steering.decision.checks.of_vips,
-            {name: value for name, value in node.runner.store.own().items() if name.startswith(shared_results.PREFIXES)},
+            {
+                name: value
+                for name, value in node.runner.store.own().items()
+                if name.startswith(shared_results.PREFIXES)
+                if shared_results.LONG_FAILURE not in name  # these marks depend on the past, by design
+            },
         ]
     return found
 
