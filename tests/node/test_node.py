@@ -148,7 +148,7 @@ async def test_a_named_vip_can_be_scaled_to_no_backends_and_removed():
     kernel, key = FakeKernel(), VIPKey.tcp(VIPName("web", "app"), 80)
     async with open_node(kernel=kernel) as node:
         await node.set_vips([VIP(key, WEB.backends)])
-        assert "11.0.0.0/8" in (await node.status()).advice[0]
+        assert not (await node.status()).advice
         assert await node.set_vips([VIP(key)]) is None
         assert await node.set_vips([]) is None
         await until_async(lambda: rows(kernel) == {})

@@ -689,7 +689,7 @@ def test_a_pause_alone_does_not_change_a_containers_health(failures, health):
     assert container(state={"Health": {"Status": "unhealthy", "FailingStreak": failures}}).health is health
 
 
-@pytest.mark.parametrize("options", [{}, HOST_NETWORK | {"exposed": ["80/tcp"]}, MACVLAN])
+@pytest.mark.parametrize("options", [{}, HOST_NETWORK | {"exposed": ["80/tcp"]}, MACVLAN | {"exposed": ["80/tcp"]}])
 @pytest.mark.parametrize("host_network", [HERE, replace(HERE, only_here=True)])
 def test_all_backends_of_a_container_name_it_wherever_it_is_reached(options: dict[str, Any], host_network: HostNetwork) -> None:
     blue = replace(container({"minuteman.name": "web", "minuteman.port": "80"}, **options), name="Blue_1")
