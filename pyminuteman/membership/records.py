@@ -272,6 +272,11 @@ def _tag(key: str, value: str) -> tuple[str, str]:
     return key, value
 
 
+def is_older(record: Record, release: tuple[int, ...]) -> bool:
+    """Whether a member runs a release before this one. One that does not say which it runs is older than all."""
+    return tuple(map(int, re.findall("[0-9]+", record.release or ""))) < release
+
+
 def _release(value: object) -> str | None:
     # Other nodes accept the record whatever this field holds. If we rejected it, our tables would never agree with theirs.
     return value if isinstance(value, str) and _RELEASE.fullmatch(value) else None

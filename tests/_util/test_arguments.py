@@ -16,7 +16,7 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.kv import open_store
 from pyminuteman.membership import Keyring, open_membership
-from pyminuteman.membership.driver.opening import _contacts
+from pyminuteman.membership.driver.contacts import parse_contacts
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.sources.etcd import EtcdSource
 from pyminuteman.sources.file import FileSource
@@ -70,7 +70,7 @@ def test_paths_may_be_texts_or_objects(tmp_path: Path) -> None:
 
 def test_contacts_may_be_texts_and_addresses() -> None:
     given = ["10.0.0.1:1", SIX, "gossip.example", Endpoint(TEN, 2)]
-    assert [str(contact) for contact in _contacts(given)] == [
+    assert [str(contact) for contact in parse_contacts(given)] == [
         "10.0.0.1:1",
         "[fd00::1]:61420",
         "gossip.example:61420",

@@ -32,6 +32,7 @@ class BlockingMembership(Proxy, of=Membership):
     change_keys = same(Membership.change_keys)
     notifications = streaming(Membership.notifications)
     subscribe = streaming(Membership.subscribe)
+    join = blocking(Membership.join)
     wait_joined = blocking(Membership.wait_joined)
     multicast = blocking(Membership.multicast)
     unicast = blocking(Membership.unicast)

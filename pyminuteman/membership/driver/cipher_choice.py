@@ -15,7 +15,6 @@ The boot id tells a process of 0.10.0, and the release in the record tells a mem
 from __future__ import annotations
 
 import os
-import re
 from collections import OrderedDict
 from collections.abc import Callable
 from math import inf
@@ -34,7 +33,7 @@ from pyminuteman.membership.effects import (
     Send,
 )
 from pyminuteman.membership.messages import Disconnect, Join, Neighbor, Peer, Probe, ProbeReply
-from pyminuteman.membership.records import Record
+from pyminuteman.membership.records import Record, is_older
 from pyminuteman.membership.security.keyring import Ring
 from pyminuteman.membership.security.sealing import opens_siv
 
@@ -156,7 +155,7 @@ class CipherChoice:
 
     def _count(self, record: Record) -> None:
         self._members.add(record.id)
-        if tuple(map(int, re.findall("[0-9]+", record.release or ""))) < _FIRST_RELEASE_WITH_SIV:
+        if is_older(record, _FIRST_RELEASE_WITH_SIV):
             self._older.add(record.id)
         else:
             self._older.discard(record.id)

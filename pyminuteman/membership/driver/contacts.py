@@ -1,4 +1,4 @@
-"""Contacts that are DNS names, resolved at the start and again from time to time."""
+"""A member's contacts. Those that are DNS names are resolved at the start, and again from time to time."""
 
 from __future__ import annotations
 
@@ -9,21 +9,46 @@ from typing import Final
 import trio
 
 from pyminuteman._system.lookup import addresses_of
-from pyminuteman.addresses import Contact, Endpoint, HostPort
+from pyminuteman._util.arguments import check_list
+from pyminuteman.addresses import GOSSIP_PORT, Address, Contact, Endpoint, HostPort, parse_contact
+from pyminuteman.errors import ConfigurationError
 
 _log = logging.getLogger("pyminuteman.membership")
 
 _LOOKUP_TIMEOUT_SECONDS: Final = 3.0
 """Also bounds how long DNS can delay startup."""
+ADDED_MAX: Final = 1024
+"""A program that passes on each address of an API would otherwise collect them for ever."""
+
+
+def parse_contacts(given: Sequence[Contact | Address]) -> list[Contact]:
+    """Read what a program gives as contacts, or raise ConfigurationError."""
+    check_list("contacts", str(given) if isinstance(given, Endpoint | HostPort) else given, "10.0.0.1:61420")
+    try:
+        return [
+            contact if isinstance(contact, Endpoint | HostPort) else parse_contact(str(contact), default_port=GOSSIP_PORT)
+            for contact in given
+        ]
+    except ValueError as error:
+        raise ConfigurationError(None, "contacts", str(error)) from None
 
 
 class Contacts:
     """The seed nodes to join through, given as endpoints or DNS names."""
 
     def __init__(self, wanted: Sequence[Contact]) -> None:
-        self._wanted = tuple(dict.fromkeys(wanted))
+        self._first = self._wanted = tuple(dict.fromkeys(wanted))
         self._resolved: dict[HostPort, tuple[Endpoint, ...]] = {}
         self._warned: set[HostPort] = set()
+
+    def add(self, more: Sequence[Contact]) -> None:
+        """Keep those of the start, and the last :data:`ADDED_MAX` others."""
+        given = dict.fromkeys(more)
+        added = [contact for contact in self._wanted[len(self._first) :] if contact not in given]
+        added += [contact for contact in given if contact not in self._first]
+        self._wanted = (*self._first, *added[-ADDED_MAX:])
+        self._resolved = {name: self._resolved[name] for name in self.names if name in self._resolved}
+        self._warned.intersection_update(self.names)
 
     @property
     def names(self) -> list[HostPort]:
@@ -36,9 +61,15 @@ class Contacts:
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
-        addresses = [
-            (contact,) if isinstance(contact, Endpoint) else self._resolved.get(contact, ()) for contact in self._wanted
-        ]
+        return self.endpoints_of(self._wanted)
+
+    @property
+    def first_endpoints(self) -> tuple[Endpoint, ...]:
+        """Those of the contacts that the member has started with."""
+        return self.endpoints_of(self._first)
+
+    def endpoints_of(self, contacts: Sequence[Contact]) -> tuple[Endpoint, ...]:
+        addresses = [(contact,) if isinstance(contact, Endpoint) else self._resolved.get(contact, ()) for contact in contacts]
         return tuple(dict.fromkeys(endpoint for group in addresses for endpoint in group))
 
     async def look_up(self) -> None:

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING
 import trio
 
 from pyminuteman._system.fips import require_blake2
-from pyminuteman._util.arguments import check_kind, check_list
+from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.nurseries import open_background
 from pyminuteman._util.portal.opening import for_any_caller
-from pyminuteman.addresses import Address, Contact, Endpoint, HostPort, NodeId, parse_contact
+from pyminuteman.addresses import Address, Contact, Endpoint, NodeId
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.driver.blocking import BlockingMembership
-from pyminuteman.membership.driver.contacts import Contacts
+from pyminuteman.membership.driver.contacts import Contacts, parse_contacts
 from pyminuteman.membership.driver.state_directory import Identity, SavedMember, StateDirectory
 from pyminuteman.membership.driver.transport import DEFAULT_PORT, NetworkTransport, Transport
 from pyminuteman.membership.driver.trio_driver import Membership, stop
@@ -103,7 +103,7 @@ async def open_membership(
     check_kind("tags", tags, Mapping | None, 'names and values, such as {"zone": "a"}')
     config = config or MembershipConfig.lan()
     listen, advertised = _endpoint("bind", bind), _endpoint("advertise", advertise)
-    seeds = Contacts(_contacts(contacts))
+    seeds = Contacts(parse_contacts(contacts))
     if seeds.names:
         await seeds.look_up()
     if transport is None:
@@ -168,17 +168,6 @@ def _endpoint(what: str, given: Endpoint | Address | None) -> Endpoint | None:
         return Endpoint.parse(str(given), default_port=DEFAULT_PORT)
     except ValueError as error:
         raise ConfigurationError(None, what, str(error)) from None
-
-
-def _contacts(given: Sequence[Contact | Address]) -> list[Contact]:
-    check_list("contacts", str(given) if isinstance(given, Endpoint | HostPort) else given, "10.0.0.1:61420")
-    try:
-        return [
-            contact if isinstance(contact, Endpoint | HostPort) else parse_contact(str(contact), default_port=DEFAULT_PORT)
-            for contact in given
-        ]
-    except ValueError as error:
-        raise ConfigurationError(None, "contacts", str(error)) from None
 
 
 def _start_pulse(transport: NetworkTransport, ring: Ring, config: MembershipConfig, me: NodeId, *, realtime: bool) -> Pulse:

@@ -19,9 +19,9 @@ from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.home_process import HomeProcess
 from pyminuteman._util.portal.handles import Handle, defers_ctrl_c
 from pyminuteman._util.ticks import wait_for_tick
-from pyminuteman.addresses import Address, Contact, NodeId
+from pyminuteman.addresses import Address, Contact, Endpoint, HostPort, NodeId
 from pyminuteman.membership.config import MembershipConfig
-from pyminuteman.membership.driver.contacts import Contacts
+from pyminuteman.membership.driver.contacts import Contacts, parse_contacts
 from pyminuteman.membership.driver.last_writes import LastWrites
 from pyminuteman.membership.driver.loss_log import LossLog
 from pyminuteman.membership.driver.node_loop import NodeLoop
@@ -68,7 +68,31 @@ _log = logging.getLogger("pyminuteman.membership")
 
 def other_contacts(membership: Membership) -> list[Contact]:
     """A member's contacts, without itself."""
-    return [contact for contact in membership.contacts if contact != membership.me.endpoint]
+    return [contact for contact in membership.contacts if not _is_itself(membership, contact)]
+
+
+def _is_itself(membership: Membership, contact: Contact) -> bool:
+    """All hosts often have one list of contacts, which need not name this one by the address that it announces."""
+    transport = membership._transport  # noqa: SLF001 - of this module
+    if isinstance(contact, Endpoint) and isinstance(transport, NetworkTransport) and transport.listens_at(contact):
+        return True
+    return contact == membership.me.endpoint
+
+
+def unmet_contacts(membership: Membership) -> list[Endpoint]:
+    """The other contacts at which there is no reachable member."""
+    unmet = membership._node.unmet_contacts  # noqa: SLF001 - of this module
+    return [contact for contact in unmet if not _is_itself(membership, contact)]
+
+
+def ask_unmet_contacts(membership: Membership) -> None:
+    """Find out at once whether they belong to another group."""
+    membership._ask(unmet_contacts(membership))  # noqa: SLF001 - of this module
+
+
+def config_of(membership: Membership) -> MembershipConfig:
+    """A member's protocol settings."""
+    return membership._config  # noqa: SLF001 - of this module
 
 
 def knows_of_others(membership: Membership) -> bool:
@@ -136,6 +160,7 @@ class Membership(Handle):
             loss_log=self._loss_log,
         )
         self._contacts = Contacts(())
+        self._has_names = trio.Event()
         self._last_writes = LastWrites(self._loop, config, lambda: bool(other_contacts(self)))
         self._join_warning = trio.CancelScope()
         self._listeners: list[NotificationInbox] = []
@@ -261,6 +286,30 @@ class Membership(Handle):
         if self._ended:
             inbox.end()
         return inbox
+
+    async def join(self, contacts: Sequence[Contact | Address]) -> None:
+        """Add contacts, given as for :func:`~pyminuteman.membership.open_membership`, and ask them at once.
+
+        If they belong to another group with the same key, the two become one cluster. This waits up to 3 s for DNS, but not
+        for an answer: the node keeps trying. It keeps the last 1,024 contacts that were added.
+
+        Raises:
+            ConfigurationError: A contact is invalid. Nothing was changed.
+            LocalProtocolError: This node has left.
+        """
+        self._must_be_running()
+        added = parse_contacts(contacts)
+        self._contacts.add(added)
+        self._ask(self._contacts.endpoints_of(added))
+        if any(isinstance(contact, HostPort) for contact in added):
+            self._has_names.set()
+            await self._contacts.look_up()
+            self._ask(self._contacts.endpoints_of(added))
+        await trio.lowlevel.checkpoint()
+
+    def _ask(self, endpoints: Sequence[Endpoint]) -> None:
+        now = trio.current_time()
+        self._loop.perform([*self._node.meet(self._contacts.endpoints, now), *self._node.ask(endpoints, now)])
 
     async def wait_joined(self, seconds: float = math.inf) -> None:
         """Return as soon as another member is alive.
@@ -400,7 +449,8 @@ class Membership(Handle):
         if isinstance(self._transport, NetworkTransport):
             nursery.start_soon(self._follow_host, self._transport)
         if contacts.names:
-            nursery.start_soon(self._look_up, contacts)
+            self._has_names.set()
+        nursery.start_soon(self._follow_names)
         nursery.start_soon(self._keep_state)
         nursery.start_soon(self._warn_if_alone)
         nursery.start_soon(self._call_remembered)
@@ -427,20 +477,24 @@ class Membership(Handle):
             await wait_for_tick()
             now, contacts = trio.current_time(), self._contacts.endpoints
             effects = self._node.set_wall_offset(clock.read(), now)
-            if contacts or not self.active_view:  # a new default route is no reason to leave an address that works
+            if not self.active_view:
                 transport.follow_routes(contacts)
+            elif first := self._contacts.first_endpoints:
+                # Neither a new default route nor a further contact is a reason to leave an address that works.
+                transport.follow_routes(first)
             if transport.advertised != self.me.endpoint:
                 effects += self._node.move(transport.advertised, now)
             if effects:
                 self._loop.perform([*effects, *self._node.meet(contacts, now)])
 
-    async def _look_up(self, contacts: Contacts) -> None:
+    async def _follow_names(self) -> None:
+        await self._has_names.wait()
         while True:
             await trio.sleep(_LOOK_UP_SECONDS if self.active_view else _LOOK_UP_SECONDS / 5)
-            before = contacts.endpoints
-            await contacts.look_up()
-            if contacts.endpoints != before:
-                self._loop.perform(self._node.meet(contacts.endpoints, trio.current_time()))
+            before = self._contacts.endpoints
+            await self._contacts.look_up()
+            if self._contacts.endpoints != before:
+                self._loop.perform(self._node.meet(self._contacts.endpoints, trio.current_time()))
 
     def end(self) -> None:
         self._ended = True

@@ -146,7 +146,11 @@ class Census:
         return [other for other in namesakes if other is not None and other.endpoint == record.endpoint]
 
     def has_member_at(self, endpoint: Endpoint) -> bool:
-        return any(peer.endpoint == endpoint for peer in self.peers(self.reach.nodes()))
+        return endpoint in self.endpoints()
+
+    def endpoints(self) -> set[Endpoint]:
+        """Those of the reachable members."""
+        return {peer.endpoint for peer in self.peers(self.reach.nodes())}
 
     # -- incoming messages ---------------------------------------------------------------------------------------------
 

@@ -2,7 +2,8 @@
 
 When part of the cluster becomes unreachable, a few nodes try to link to it immediately (:meth:`Healing.knock`), within the
 grace period before its members become suspect. Members that stay unreachable, and contacts never reached, are retried at a rate
-that is bounded across the cluster (:meth:`Healing.due`).
+that is bounded across the cluster (:meth:`Healing.due`). Contacts that a program adds are asked at once, and more often
+for a minute (:meth:`Healing.ask`).
 """
 
 from __future__ import annotations
@@ -17,13 +18,18 @@ from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.messages import Peer
 from pyminuteman.membership.protocol.census import Census
 from pyminuteman.membership.protocol.hyparview import HyParView
-from pyminuteman.membership.protocol.steps import HealDue, SetTimer, Step
+from pyminuteman.membership.protocol.steps import AskDue, HealDue, SetTimer, Step
 
 _PAUSE_MIN_SECONDS: Final = 1.0
 _PAUSE_MAX_SECONDS: Final = 300.0
 _IDLE_SECONDS: Final = 1.5
 _KNOCKS: Final = 3
 """Roughly how many nodes of the cluster try to reconnect immediately."""
+_ASKED_AT_ONCE: Final = 16
+"""Each that accepts takes a place among the neighbours, and most of a long list are members of one cluster."""
+_ASK_PAUSE_SECONDS: Final = 0.5
+_ASKS: Final = 8
+"""The pause doubles after each, so they take about a minute."""
 
 
 class Healing:
@@ -35,6 +41,27 @@ class Healing:
         self._config = config
         self._rng = rng
         self._begun = False
+        self._asks: dict[Endpoint, tuple[float, int]] = {}
+        """For each contact, when it is asked next, and how often it has been."""
+
+    def ask(self, contacts: Sequence[Endpoint], now: float) -> list[Step]:
+        """Ask these contacts at once, and the earlier ones that are due, unless they are members."""
+        self._asks |= dict.fromkeys(contacts, (now, 0))
+        strangers = set(self.strangers())
+        self._asks = {contact: ask for contact, ask in self._asks.items() if contact in strangers and ask[1] < _ASKS}
+        steps: list[Step] = []
+        for (at, count), contact in sorted((ask, contact) for contact, ask in self._asks.items())[:_ASKED_AT_ONCE]:
+            if at <= now:
+                steps += self._views.knock(contact, now)
+                self._asks[contact] = now + _ASK_PAUSE_SECONDS * 2**count, count + 1
+        return [*steps, SetTimer(AskDue(), now + _ASK_PAUSE_SECONDS)] if self._asks else steps
+
+    def strangers(self) -> list[Endpoint]:
+        """The contacts at which there is no reachable member."""
+        if not self._views.contacts:
+            return []
+        members = self._census.endpoints()
+        return [contact for contact in self._views.contacts if contact not in members]
 
     def idle(self, now: float) -> list[Step]:
         """Schedule the next check for unreachable members."""
@@ -61,7 +88,7 @@ class Healing:
     def due(self, now: float) -> list[Step]:
         members = self._census.members
         unreachable = self._census.missing()
-        strangers = [contact for contact in self._views.contacts if not self._census.has_member_at(contact)]
+        strangers = self.strangers()
         count = len(unreachable) + len(strangers)
         if not count:
             return self.idle(now)

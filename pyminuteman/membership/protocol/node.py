@@ -58,6 +58,7 @@ from pyminuteman.membership.protocol.relays import Relays
 from pyminuteman.membership.protocol.steps import (
     Accused,
     AnnounceDue,
+    AskDue,
     ContactGone,
     DeadlineDue,
     DownDue,
@@ -179,6 +180,15 @@ class MembershipNode:
     def meet(self, contacts: Sequence[Endpoint], now: float) -> list[Effect]:
         """Replace the contacts, and join through them if this node has no neighbours."""
         return [] if self._left else self._run(self._views.meet(now, contacts), now)
+
+    def ask(self, contacts: Sequence[Endpoint], now: float) -> list[Effect]:
+        """Internal. Join through these of the contacts, also if this node has neighbours."""
+        return [] if self._left else self._run(self._healing.ask(contacts, now), now)
+
+    @property
+    def unmet_contacts(self) -> list[Endpoint]:
+        """Internal. The contacts at which there is no reachable member."""
+        return self._healing.strangers()
 
     def call(self, peer: Peer, now: float) -> list[Effect]:
         """Internal. Link to a member that only the driver remembers, if it answers."""
@@ -577,6 +587,8 @@ class MembershipNode:
                 return self._views.shuffle_due(now)
             case HealDue():
                 return self._healing.due(now)
+            case AskDue():
+                return self._healing.ask((), now)
             case ForgetDue():
                 return self._census.forget(now)
             case AnnounceDue():

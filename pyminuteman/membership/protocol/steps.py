@@ -58,6 +58,11 @@ class HealDue:
 
 
 @dataclass(frozen=True, slots=True)
+class AskDue:
+    """Ask the added contacts again."""
+
+
+@dataclass(frozen=True, slots=True)
 class FlushDue:
     """Send the queued gossip."""
 
@@ -121,6 +126,7 @@ Timer: TypeAlias = (
     | SearchDue
     | ShuffleDue
     | HealDue
+    | AskDue
     | FlushDue
     | PublishDue
     | RefreshDue

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from typing import Final
 
@@ -11,6 +10,7 @@ from pyminuteman.controller.members.isolation import GRACE_SECONDS
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import Protocol
 from pyminuteman.membership import Member, MemberStatus, Record
+from pyminuteman.membership.records import is_older
 from pyminuteman.views.problems.wording import LISTED_MAX, Found, forget_command, rest
 from pyminuteman.vips.claims import Claim
 
@@ -126,10 +126,10 @@ def _needs_its_claimant(claim: Claim, host: Record | None) -> bool:
 
 
 def _too_old(observation: Observation) -> Found:
-    """Live members of a release that this one is not made to work with. No other code asks how old a member is."""
+    """Live members of a release that this one is not made to work with."""
     names = observation.names()
     alive = (member.record for member in observation.members.values() if member.status is MemberStatus.ALIVE)
-    old = sorted(names(record.id) for record in alive if _numbers(record.release) < _OLDEST_RELEASE)
+    old = sorted(names(record.id) for record in alive if is_older(record, _OLDEST_RELEASE))
     if old:
         oldest = ".".join(map(str, _OLDEST_RELEASE))
         text = (
@@ -137,10 +137,6 @@ def _too_old(observation: Observation) -> Found:
             f"this node does. Upgrade it to {oldest}, one release at a time"
         )
         yield "member", text
-
-
-def _numbers(release: str | None) -> tuple[int, ...]:
-    return tuple(map(int, re.findall("[0-9]+", release or "")))  # the first release does not say which it is
 
 
 def of_members(observation: Observation) -> Found:
