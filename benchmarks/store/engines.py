@@ -30,9 +30,9 @@ from pyminuteman.addresses import Endpoint  # noqa: E402
 from pyminuteman.etcd.client import EtcdClient  # noqa: E402
 from pyminuteman.etcd.messages import Put  # noqa: E402
 from pyminuteman.http_client import HttpOptions  # noqa: E402
+from pyminuteman.kv import GossipStore, open_store  # noqa: E402
 from pyminuteman.kv.etcd import EtcdStore, open_etcd_store  # noqa: E402
 from pyminuteman.kv.etcd.index import StoreKeys  # noqa: E402
-from pyminuteman.kv.gossip.trio_driver import GossipStore, open_store  # noqa: E402
 from pyminuteman.kv.store import Store  # noqa: E402
 from pyminuteman.membership import Membership, MembershipConfig, open_membership  # noqa: E402
 from pyminuteman.testing.etcd_server import EtcdCluster, why_no_etcd  # noqa: E402

@@ -86,7 +86,7 @@ async def opened(path: Path, *, costs: bool) -> dict[str, Any]:
 
     The times are seconds of a clock that on Linux all processes share.
     """
-    from pyminuteman.kv.gossip.trio_driver import open_store  # noqa: PLC0415 - see above
+    from pyminuteman.kv import open_store  # noqa: PLC0415 - see above
 
     async with member(path) as membership:
         before, began, cpu_before = resident(), time.perf_counter(), time.process_time()

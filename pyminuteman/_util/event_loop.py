@@ -1,4 +1,4 @@
-"""A check that the caller runs on trio, as the store, sources and health checks require when they are used on their own."""
+"""A check that the caller runs on trio, as sources, health checks and the store in etcd require outside of a node."""
 
 from __future__ import annotations
 

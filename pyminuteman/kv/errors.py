@@ -41,5 +41,9 @@ class StoreDatabaseError(StoreError):
     """The database is from a newer release, is not a store's database, or has a disk error. It was not changed."""
 
 
+class Refusal(Exception):
+    """Internal. Another member's data was not taken, and the text says why. A later comparison offers it again."""
+
+
 class RemoteStoreError(StoreError):
     """A peer sent an invalid message. It was counted and dropped; nothing else changed."""

@@ -22,9 +22,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, NamedTuple, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
 
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    # The defaults keep a bare ``SharedKey`` valid. Python has them only from 3.13 on, and type checkers always.
+    Value_co = typing_extensions.TypeVar("Value_co", covariant=True, default="SharedValue")
+    # It is invariant, because mypy would otherwise find no common type for two different operations in one call.
+    ChangeT = typing_extensions.TypeVar("ChangeT", default=Any)
+else:
+    Value_co = TypeVar("Value_co", covariant=True)
+    ChangeT = TypeVar("ChangeT")
+ValueT = TypeVar("ValueT", bound="SharedValue")
+OperationT = TypeVar("OperationT", bound="Operation")
 
 KEY_MAX_BYTES: Final = 255
 """Longest key or name, in UTF-8."""
@@ -54,36 +68,39 @@ class Kind(IntEnum):
     MAP = 5
 
 
-class SharedKey(NamedTuple):
-    """The key of a shared value or of a map field: its kind and its name."""
+class SharedKey(NamedTuple, Generic[Value_co, ChangeT]):
+    """The key of a shared value or of a map field: its kind and its name.
+
+    A key from one of the class methods tells a type checker what it reads as, and which operations apply to it.
+    """
 
     kind: Kind
     name: str
 
     @classmethod
-    def register(cls, name: str) -> Self:
+    def register(cls, name: str) -> SharedKey[bytes, Assign | Remove]:
         """A last-writer-wins register: ``bytes``."""
-        return cls(Kind.REGISTER, name)
+        return cast("SharedKey[Any, Any]", cls(Kind.REGISTER, name))
 
     @classmethod
-    def counter(cls, name: str) -> Self:
+    def counter(cls, name: str) -> SharedKey[int, Add | Remove]:
         """A counter that goes up and down."""
-        return cls(Kind.COUNTER, name)
+        return cast("SharedKey[Any, Any]", cls(Kind.COUNTER, name))
 
     @classmethod
-    def flag(cls, name: str) -> Self:
+    def flag(cls, name: str) -> SharedKey[bool, Enable | Disable | Remove]:
         """A flag; enabling wins over a concurrent disabling."""
-        return cls(Kind.FLAG, name)
+        return cast("SharedKey[Any, Any]", cls(Kind.FLAG, name))
 
     @classmethod
-    def set(cls, name: str) -> Self:
+    def set(cls, name: str) -> SharedKey[frozenset[bytes], AddElement | RemoveElement | Remove]:
         """A set of ``bytes``; adding wins over a concurrent removal."""
-        return cls(Kind.SET, name)
+        return cast("SharedKey[Any, Any]", cls(Kind.SET, name))
 
     @classmethod
-    def map(cls, name: str) -> Self:
+    def map(cls, name: str) -> SharedKey[Mapping[SharedKey, SharedValue], InMap | Remove]:
         """A map from fields (:class:`SharedKey` of the four other kinds) to values."""
-        return cls(Kind.MAP, name)
+        return cast("SharedKey[Any, Any]", cls(Kind.MAP, name))
 
     def __str__(self) -> str:
         return f"{self.kind.name.lower()}:{self.name}"
@@ -91,6 +108,11 @@ class SharedKey(NamedTuple):
 
 SharedValue: TypeAlias = "bytes | int | bool | frozenset[bytes] | Mapping[SharedKey, SharedValue]"
 """A shared value as it is read."""
+
+
+def check_shared_key(key: object) -> None:
+    """Raise TypeError for a name without its kind, which would find nothing."""
+    check_kind("key", key, SharedKey, 'a SharedKey, such as SharedKey.counter("hits")')
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +182,12 @@ class InMap:
     field: SharedKey
     operation: Assign | Add | Enable | Disable | AddElement | RemoveElement | Remove
 
+    if TYPE_CHECKING:  # the operation must suit the field
+
+        def __init__(self, field: SharedKey[Any, OperationT], operation: OperationT) -> None: ...
+
     def __post_init__(self) -> None:
+        check_shared_key(self.field)
         if self.field.kind is Kind.MAP or isinstance(self.operation, InMap):
             raise InvalidOperationError(f"field {self.field}: a map holds registers, counters, flags and sets, and no maps")
         check_key(self.field.name)

@@ -15,15 +15,17 @@ Keys are 1 to 255 bytes of printable text, as in ``vips/tcp:198.18.0.1:80``; pre
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, fields
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.addresses import NodeId
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.kv.errors import TooManyKeys, ValueTooLarge
-from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_bytes, check_key
+from pyminuteman.kv.operations import OperationT, SharedKey, SharedValue, ValueT, check_bytes, check_key
 
 NOT_COMPARED: Final = "not yet compared with a neighbour"
 NO_NEIGHBOUR: Final = "no neighbour is reachable"
@@ -66,15 +68,15 @@ class StoreLimits:
     own_keys_max: int = 20_000
     """Maximum keys per owner (1 to 1,000,000)."""
     entries_max: int = 500_000
-    """Maximum own entries of all nodes together (1 to 10,000,000). Others' entries beyond it are dropped and counted."""
+    """Maximum own entries of all nodes together (1 to 10,000,000). Four times as many are accepted from others."""
     shared_keys_max: int = 10_000
-    """Maximum shared values (1 to 1,000,000), including recently removed ones."""
+    """Maximum shared values (1 to 1,000,000), including recently removed ones. Four times as many are accepted from others."""
     shared_value_max_bytes: int = 65_536
-    """Largest shared value (256 to 262,144), on the wire, including its metadata."""
+    """Largest shared value (256 to 262,144), on the wire, including its metadata. Concurrent writes can exceed it."""
     lease_seconds: float = 60.0
     """How long entries outlive an owner that is down (0 to 86,400). If the owner leaves, they are dropped immediately."""
     tombstone_seconds: float = 86_400.0
-    """How long removals of shared values are remembered (60 to 31,536,000): a node cut off for longer may bring them back."""
+    """How long every removal of a shared value is remembered (60 to 31,536,000). Of older removals, the last 10,000 are."""
     watch_keys_max: int = 10_000
     """Changed keys that wait for one reader before they become "everything" (1 to 1,000,000)."""
 
@@ -98,6 +100,13 @@ RANGES: Final[dict[str, tuple[int, int]]] = {
 """Inclusive range of each limit."""
 
 
+def check_own_key(key: object, owner: object = b"") -> None:
+    """Raise TypeError for arguments that could never find an entry."""
+    if not isinstance(key, str) or not isinstance(owner, bytes):  # nodes read often, so the usual case makes no further call
+        check_kind("key", key, str, "a text")
+        check_kind("owner", owner, bytes, "a NodeId, as membership.members() has them")
+
+
 def check_own_changes(changes: Mapping[str, bytes | None], own: Collection[str], total: int, limits: StoreLimits) -> None:
     """Raise as :meth:`Store.change_own` does, for a node with the keys ``own`` in a store of ``total`` entries."""
     more = 0
@@ -115,7 +124,7 @@ def check_own_changes(changes: Mapping[str, bytes | None], own: Collection[str],
 
 
 class Store(Protocol):
-    """An open replicated store. Any thread may read it. Write, wait and watch in the trio loop that opened it."""
+    """An open replicated store. Any thread may read it. Under trio, write, wait and watch in the loop that opened it."""
 
     @property
     def me(self) -> NodeId:
@@ -131,17 +140,16 @@ class Store(Protocol):
 
     @property
     def is_complete(self) -> bool:
-        """Whether the initial sync has finished. Until then, a missing key is unknown rather than deleted.
+        """Whether the cluster's data has arrived. Until then, a missing key is unknown rather than deleted.
 
         It stays True once :meth:`wait_ready` has returned, even while the other nodes are unreachable.
         """
 
-    async def wait_ready(self) -> None:
-        """Wait for the initial sync with a neighbour or the server. A cluster of one is soon ready.
-
-        Put a deadline around the call.
+    async def wait_ready(self, seconds: float = math.inf) -> None:
+        """Wait until the cluster's data has arrived from a neighbour or the server. A first member is soon ready.
 
         Raises:
+            StoreUnavailable: It is not ready after ``seconds``. It keeps trying.
             StoreClosed: It has ended.
         """
 
@@ -187,7 +195,7 @@ class Store(Protocol):
 
     # Shared values
 
-    async def update(self, key: SharedKey, *operations: Operation) -> SharedValue | None:
+    async def update(self, key: SharedKey[ValueT, OperationT], *operations: OperationT) -> ValueT | None:
         """Apply operations to a shared value, atomically and in order. The value need not exist.
 
         Returns:
@@ -196,14 +204,18 @@ class Store(Protocol):
         Raises:
             InvalidKeyError: The name is invalid. Nothing was changed.
             InvalidOperationError: An operation does not apply to this kind. Nothing was changed.
-            ValueTooLarge: The value would be above ``shared_value_max_bytes``. Nothing was changed.
+            ValueTooLarge: The value would grow beyond ``shared_value_max_bytes``. Nothing was changed.
             TooManyKeys: A new value would exceed ``shared_keys_max``. Nothing was changed.
             StoreClosed: The store has ended. Nothing was changed.
             StoreUnavailable: The server is unreachable, or every attempt conflicted (etcd).
         """
 
-    def read(self, key: SharedKey) -> SharedValue | None:
-        """A shared value, or None. A disabled flag, an empty set and an empty map read as None."""
+    def read(self, key: SharedKey[ValueT, Any]) -> ValueT | None:
+        """A shared value, or None. A disabled flag, an empty set and an empty map read as None.
+
+        Raises:
+            TypeError: The key is not a :class:`~pyminuteman.kv.operations.SharedKey`.
+        """
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
         """A sorted snapshot of the shared values whose names start with ``prefix``."""

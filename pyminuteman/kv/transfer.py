@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import inspect
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -80,6 +81,8 @@ async def import_store(store: Store, text: str, *, owner: NodeId | None = None) 
         StoreError: As :meth:`~pyminuteman.kv.store.Store.change_own` and ``update`` raise it. Earlier writes remain.
     """
     own, shared = _read(text)
+    if not inspect.iscoroutinefunction(store.update):
+        raise TypeError("store: import_store needs one that was opened with 'async with'. Nothing was changed")
     mine = own.pop(owner if owner is not None else store.me, {})
     if mine:
         await store.change_own(mine)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import closing
 from typing import Final
 
 import trio
 
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.kv.operations import SharedKey
 from pyminuteman.kv.store import Changes
 
@@ -15,7 +16,8 @@ from pyminuteman.kv.store import Changes
 class Watch(AsyncIterator[Changes]):
     """One reader's changes under a prefix. Iterate over it in one task."""
 
-    def __init__(self, prefix: str, max_keys: int) -> None:
+    def __init__(self, prefix: str, max_keys: int, forget: Callable[[Watch], object]) -> None:
+        self._forget = forget
         self._prefix: Final = prefix
         self._max_keys: Final = max_keys
         self._own: set[str] = set()
@@ -46,16 +48,31 @@ class Watch(AsyncIterator[Changes]):
         self._ended = True
         self._more.set()
 
+    def close(self) -> None:
+        """Stop watching, and drop what has not been read."""
+        self._own, self._shared, self._everything = set(), set(), False
+        self.end()
+        self._forget(self)
+
+    def __len__(self) -> int:
+        return int(self._everything or bool(self._own or self._shared))
+
+    def receive_nowait(self) -> Changes:
+        """The next item, as a channel of trio gives it."""
+        if not len(self):
+            raise trio.EndOfChannel if self._ended else trio.WouldBlock
+        changes = Changes(frozenset(self._own), frozenset(self._shared), self._everything)
+        self._own, self._shared, self._everything = set(), set(), False
+        return changes
+
     async def __anext__(self) -> Changes:
         await trio.lowlevel.checkpoint()
-        while not (self._everything or self._own or self._shared):
+        while not len(self):
             if self._ended:
                 raise StopAsyncIteration
             self._more = trio.Event()
             await self._more.wait()
-        changes = Changes(frozenset(self._own), frozenset(self._shared), self._everything)
-        self._own, self._shared, self._everything = set(), set(), False
-        return changes
+        return self.receive_nowait()
 
 
 class Watches:
@@ -63,20 +80,20 @@ class Watches:
 
     def __init__(self, keys_max: int) -> None:
         self._keys_max = keys_max
-        self._open: list[Watch] = []
+        self._open: dict[Watch, None] = {}
         self._ended = False
         self.overflows = 0
 
-    @contextmanager
-    def watch(self, prefix: str) -> Iterator[Watch]:
-        watch = Watch(prefix, self._keys_max)
-        self._open.append(watch)
+    def open(self, prefix: str) -> Watch:
+        check_kind("prefix", prefix, str, "a text")  # or the next write would fail in its place
+        watch = Watch(prefix, self._keys_max, lambda closed: self._open.pop(closed, None))
+        self._open[watch] = None
         if self._ended:
             watch.end()
-        try:
-            yield watch
-        finally:
-            self._open.remove(watch)
+        return watch
+
+    def watch(self, prefix: str) -> closing[Watch]:
+        return closing(self.open(prefix))
 
     def put(self, own: Iterable[str], shared: Iterable[SharedKey]) -> None:
         for watch in self._open:

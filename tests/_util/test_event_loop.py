@@ -16,7 +16,6 @@ from pyminuteman.errors import NoTrioLoop
 from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import open_monitor
-from pyminuteman.kv import open_store
 from pyminuteman.kv.etcd import open_etcd_store
 from pyminuteman.sources.consul.source import ConsulSource
 from pyminuteman.sources.etcd import EtcdSource
@@ -25,7 +24,6 @@ from pyminuteman.sources.push import PushSource
 
 ETCD = ["http://127.0.0.1:2379"]
 OPENED: dict[str, Callable[[], AbstractAsyncContextManager[Any]]] = {
-    "store": lambda: open_store(None),  # type: ignore[arg-type]
     "etcd store": lambda: open_etcd_store(ETCD, NodeId(bytes(16))),
     "etcd client": lambda: EtcdClient(ETCD),
     "file source": lambda: parse_source(Path("/nonexistent")).states(),

@@ -19,7 +19,7 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError, StoreClosed, TooManyKeys, ValueTooLarge
-from pyminuteman.kv.gossip.trio_driver import open_store
+from pyminuteman.kv.gossip.opening import open_store
 from pyminuteman.kv.operations import (
     Add,
     AddElement,

@@ -19,10 +19,12 @@ from pyminuteman.testing.simulation.operations import Operation, Pause
 from pyminuteman.testing.simulation.runner import seed_pool
 from pyminuteman.testing.simulation.scenarios import FAMILIES, draw, family_of
 from pyminuteman.testing.simulation.seeds import seeded
+from pyminuteman.testing.simulation.store_lives import ACTS, run_lives
 from pyminuteman.testing.simulation.stores import LIMITS, TOKENS, StoreCore, StoreCores, Write, writes
 from pyminuteman.testing.simulation.world import Simulation, SimulationFailed
 
 SEEDS = 40
+LIVES = 8
 POLL_SECONDS = 0.5
 COMPARED_SECONDS = 60.0
 """How long replicas may take to agree once the membership has settled: a dozen comparisons, and a lease."""
@@ -101,6 +103,13 @@ def test_replicas_agree_and_nothing_comes_back_whatever_happens() -> None:
     assert not failed, f"{told}\n{len(failed)} of {len(seeds)} seeds failed: {[outcome.seed for outcome in failed]}"
     for checker in ("ReplicasAgree", "NoEntryComesBack"):
         assert sum(outcome.judged[checker] for outcome in outcomes) > len(seeds)
+
+
+@pytest.mark.parametrize("act", ACTS)
+def test_stores_keep_their_data_when_they_are_reopened_replaced_or_long_away(act: str) -> None:
+    outcomes = {seed: run_lives(seed, [act]) for seed in range(LIVES)}
+    assert {seed: findings for seed, (findings, _) in outcomes.items() if findings} == {}
+    assert all(judged for _, judged in outcomes.values())
 
 
 # -- the checkers ------------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ import os
 import sys
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -139,17 +140,11 @@ class _Bell:
             close(self._descriptor)
 
 
-class LoopThread:
-    """A thread that opens a part on trio, and runs calls from other threads until :meth:`stop`.
-
-    A caller only appends to a queue, rings a bell and waits for a :class:`Latch`. All else happens in the thread, which
-    signal handlers never interrupt. Trio's ``run_sync_soon`` would not do: it takes a lock that the loop needs in order to end,
-    so a handler that closes the part could wait for ever.
-
-    Trio touches signal handlers and the wake-up descriptor only in the main thread, so the program keeps its own.
+class PartLoop(ABC):
+    """Keeps a part open on trio, and runs calls from other threads until :meth:`stop`.
 
     Attributes:
-        opened: Set once ``part`` is there, or the thread has ended without it.
+        opened: Set once ``part`` is there, or could not be opened.
         ended: Set once the part is closed. ``failure`` is then the error that ended it, or None.
     """
 
@@ -160,33 +155,30 @@ class LoopThread:
         self.part: Any = None
         self.failure: BaseException | None = None
         self._opening = opening
-        self._jobs: deque[Callable[[], object]] = deque()
-        self._bell: _Bell | None = None
         self._calls: trio.Nursery | None = None
         self._last_begun = trio.Event()
         self._last_begun.set()
         self._has_begun = self._is_stopped = False
-        self._ident: int | None = None
-        self._turn_after_end = threading.RLock()
-        # A daemon thread, so that a program which never leaves the block can still end.
-        self._thread = threading.Thread(target=self._main, name="pyminuteman", daemon=True)
-
-    def start(self) -> None:
-        # Thread.start takes locks in Python code. An interrupt there can leave one taken, and on Python 3.14 no thread of
-        # the program would ever run again. This documented call is a single step, and no signal handler runs in its thread.
-        _thread.start_new_thread(self._start_thread, ())
-
-    def _start_thread(self) -> None:
-        try:
-            self._thread.start()
-        except RuntimeError as error:  # the process may have no more threads
-            self.failure = error
-            self.ended.set()
-            self.opened.set()
 
     @property
-    def is_own_thread(self) -> bool:
-        return threading.get_ident() == self._ident
+    @abstractmethod
+    def is_own_thread(self) -> bool: ...
+
+    @abstractmethod
+    def start(self) -> None:
+        """Begin to open the part."""
+
+    @abstractmethod
+    def stop(self) -> None:
+        """Begin to close the part."""
+
+    @abstractmethod
+    def soon(self, job: Callable[[], object]) -> bool:
+        """Have the thread call a function that raises nothing. Return False if it never will."""
+
+    @abstractmethod
+    def call(self, function: Callable[[], T]) -> T:
+        """Call a function that does not wait, in the loop's thread. Once the loop has ended, it is called here."""
 
     @property
     def _is_reachable(self) -> bool:
@@ -198,31 +190,11 @@ class LoopThread:
         """After :meth:`stop`, whether there is an end to wait for. ``Thread.is_alive`` can be wrong after an interrupt."""
         return self._has_begun and not self.ended.is_set and self._is_reachable
 
-    def stop(self) -> None:
-        """Begin to close the part."""
-        self._is_stopped = True  # before the bell and ``_has_begun`` are read: the thread does these in the opposite order
-        self._ring()
-
     def close(self) -> None:
-        """Close the part, and wait for the end of the thread."""
+        """Close the part, and wait for that."""
         self.stop()
-        if self.is_own_thread:
-            return
-        if self.is_running:
+        if self.is_running and not self.is_own_thread:
             self.ended.block()
-        if self._has_begun and self.ended.is_set and self._is_reachable:
-            self._thread.join(_JOIN_SECONDS)
-
-    def call(self, function: Callable[[], T]) -> T:
-        """Call a function that does not wait, in the loop's thread. Once the loop has ended, it is called here."""
-        if self.is_own_thread or not self._is_reachable:
-            return function()
-        call: Call[T] = Call()
-        if self.soon(partial(call.run, function)):
-            call.done.block()
-            return call.result()
-        self.ended.block()
-        return holding(self._turn_after_end, function)
 
     def block(self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the loop. Calls begin in the order in which they were made.
@@ -249,8 +221,100 @@ class LoopThread:
             raise
         return call.result()
 
+    def _submit(self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
+        if not self.soon(partial(self._begin, call, function)):
+            raise LoopEnded
+
+    # The rest runs in the thread.
+
+    def _begin(self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
+        if self._calls is None:
+            call.refuse()
+            return
+        before, self._last_begun = self._last_begun, trio.Event()
+        self._calls.start_soon(call.run_async, function, before, self._last_begun)
+
+    def run_beside(self, task: Callable[[], Awaitable[None]]) -> bool:
+        """Start a task that is cancelled before the part closes. Return False if that has begun."""
+        if self._calls is not None:
+            self._calls.start_soon(task)
+        return self._calls is not None
+
+    async def _keep_open(self) -> None:
+        async with kept_open(self._opening) as self.part, open_background() as calls:
+            try:
+                self._calls = calls
+                self.opened.set()
+                await trio.sleep_forever()
+            finally:
+                self._calls = None
+
+    def _fail(self, error: BaseException, what: str) -> None:
+        self.failure = error
+        if self.opened.is_set and not self._is_stopped:
+            # A caller without an event loop cannot be interrupted, and learns of it only with its next call.
+            _log.error("%s has stopped because of an error: %s", what, error)
+
+
+class LoopThread(PartLoop):
+    """A thread that runs trio for a part.
+
+    A caller only appends to a queue, rings a bell and waits for a :class:`Latch`. All else happens in the thread, which
+    signal handlers never interrupt. Trio's ``run_sync_soon`` would not do: it takes a lock that the loop needs in order to end,
+    so a handler that closes the part could wait for ever.
+
+    Trio touches signal handlers and the wake-up descriptor only in the main thread, so the program keeps its own.
+    """
+
+    def __init__(self, opening: AbstractAsyncContextManager[Any]) -> None:
+        super().__init__(opening)
+        self._jobs: deque[Callable[[], object]] = deque()
+        self._bell: _Bell | None = None
+        self._ident: int | None = None
+        self._turn_after_end = threading.RLock()
+        # A daemon thread, so that a program which never leaves the block can still end.
+        self._thread = threading.Thread(target=self._main, name="pyminuteman", daemon=True)
+
+    def start(self) -> None:
+        # Thread.start takes locks in Python code. An interrupt there can leave one taken, and on Python 3.14 no thread of
+        # the program would ever run again. This documented call is a single step, and no signal handler runs in its thread.
+        _thread.start_new_thread(self._start_thread, ())
+
+    def _start_thread(self) -> None:
+        try:
+            self._thread.start()
+        except RuntimeError as error:  # the process may have no more threads
+            self.failure = error
+            self.ended.set()
+            self.opened.set()
+
+    @property
+    def is_own_thread(self) -> bool:
+        return threading.get_ident() == self._ident
+
+    def stop(self) -> None:
+        self._is_stopped = True  # before the bell and ``_has_begun`` are read: the thread does these in the opposite order
+        self._ring()
+
+    def close(self) -> None:
+        """Close the part, and wait for the end of the thread."""
+        super().close()
+        if self.is_own_thread:
+            return
+        if self._has_begun and self.ended.is_set and self._is_reachable:
+            self._thread.join(_JOIN_SECONDS)
+
+    def call(self, function: Callable[[], T]) -> T:
+        if self.is_own_thread or not self._is_reachable:
+            return function()
+        call: Call[T] = Call()
+        if self.soon(partial(call.run, function)):
+            call.done.block()
+            return call.result()
+        self.ended.block()
+        return holding(self._turn_after_end, function)
+
     def soon(self, job: Callable[[], object]) -> bool:
-        """Have the thread call a function that raises nothing. Return False if it never will."""
         if self.ended.is_set or not self._is_reachable:
             return False
         try:
@@ -273,18 +337,7 @@ class LoopThread:
         bell.ring()
         return True
 
-    def _submit(self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
-        if not self.soon(partial(self._begin, call, function)):
-            raise LoopEnded
-
     # The rest runs in the thread.
-
-    def _begin(self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
-        if self._calls is None:
-            call.refuse()
-            return
-        before, self._last_begun = self._last_begun, trio.Event()
-        self._calls.start_soon(call.run_async, function, before, self._last_begun)
 
     def _main(self) -> None:
         self._ident = threading.get_ident()
@@ -293,10 +346,7 @@ class LoopThread:
             if not self._is_stopped:
                 trio.run(self._run, clock=_MonotonicClock())
         except BaseException as error:  # noqa: BLE001 - raised in the caller's thread
-            self.failure = error
-            if self.opened.is_set and not self._is_stopped:
-                # A caller without an event loop cannot be interrupted, and learns of it only with its next call.
-                _log.error("the node has stopped because of an error: %s", error)
+            self._fail(error, "the node")
         finally:
             self._bell = None
             self._do_jobs()
@@ -310,13 +360,7 @@ class LoopThread:
             nursery.start_soon(self._serve, scope)  # outside the scope, so that reads are answered during the goodbye
             self._bell = _Bell()
             with scope:
-                async with kept_open(self._opening) as self.part, open_background() as calls:
-                    try:
-                        self._calls = calls
-                        self.opened.set()
-                        await trio.sleep_forever()
-                    finally:
-                        self._calls = None
+                await self._keep_open()
 
     async def _serve(self, scope: trio.CancelScope) -> None:
         while self._bell is not None:

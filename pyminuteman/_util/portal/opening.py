@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
 
 import trio
 
+from pyminuteman._util.portal.guest import GuestLoop
 from pyminuteman._util.portal.handles import Handle, defers_ctrl_c
 from pyminuteman._util.portal.latch import SIGNAL_DELAY_SECONDS
-from pyminuteman._util.portal.loop import LoopThread, kept_open
-from pyminuteman._util.portal.proxies import Caller, Proxy
+from pyminuteman._util.portal.loop import LoopThread, PartLoop, kept_open
+from pyminuteman._util.portal.proxies import Caller, Proxy, behind
 from pyminuteman.errors import NoTrioLoop
 
 if TYPE_CHECKING:
@@ -36,6 +37,9 @@ _OTHER_LOOP: Final = (
     "'async with' works in a task of asyncio or trio, and none runs here. Under Twisted or another event loop, use a plain "
     "'with', and make the calls that wait in a thread, as in deferToThread(node.set_vips, vips)"
 )
+_OTHER_WAY: Final = (
+    "a store runs in the loop of its membership. Under trio, open both with 'async with'. Elsewhere, open neither under trio"
+)
 
 
 @defers_ctrl_c
@@ -50,11 +54,16 @@ class Opening(Handle, Generic[T, BlockingT]):
     """
 
     def __init__(
-        self, part: AbstractAsyncContextManager[T], blocking: type[BlockingT], closed: Callable[[], Exception]
+        self,
+        part: AbstractAsyncContextManager[T],
+        blocking: type[BlockingT],
+        closed: Callable[[], Exception],
+        rests_on: object = None,
     ) -> None:
+        self._rests_on = rests_on
         self._unopened = [part]
         self._blocking, self._closed = blocking, closed
-        self._loop: LoopThread | None = None
+        self._loop: PartLoop | None = None
         self._async: AbstractAsyncContextManager[T] | None = None
         self._is_failure_raised = False
 
@@ -66,16 +75,27 @@ class Opening(Handle, Generic[T, BlockingT]):
         except IndexError:
             raise RuntimeError("this context manager was entered before; call the function again to open another") from None
 
-    def _make_loop(self) -> LoopThread:
+    def _make_loop(self) -> PartLoop:
         if not inspect.isbuiltin(threading.get_ident):  # a green thread would block all others while it waits in epoll
             raise NoTrioLoop(_PATCHED)
-        self._loop = LoopThread(self._take())
+        if self._rests_on is None:
+            self._loop = LoopThread(self._take())
+        elif isinstance(self._rests_on, Proxy):
+            _, caller = behind(self._rests_on)
+            caller.must_be_home()
+            if caller.loop.is_own_thread:  # a log handler, for example, which would wait for itself
+                raise NoTrioLoop(_OTHER_WAY)
+            self._loop = GuestLoop(self._take(), caller.loop)
+        else:
+            raise NoTrioLoop(_OTHER_WAY)
         # Nothing can protect the first step of __exit__ from an interrupt.
         weakref.finalize(self, self._loop.stop).atexit = False
         return self._loop
 
     async def __aenter__(self) -> T:
         if trio.lowlevel.in_trio_task():
+            if isinstance(self._rests_on, Proxy):
+                raise NoTrioLoop(_OTHER_WAY)
             self._async = kept_open(self._take())
         elif _in_asyncio_task():
             self._async = _from_asyncio(self._make_loop(), self._closed)
@@ -122,11 +142,12 @@ class Opening(Handle, Generic[T, BlockingT]):
 
 
 def for_any_caller(
-    blocking: type[BlockingT], *, closed: Callable[[], Exception]
+    blocking: type[BlockingT], *, closed: Callable[[], Exception], rests_on: str = ""
 ) -> Callable[[Callable[P, AsyncIterator[T]]], Callable[P, Opening[T, BlockingT]]]:
     """A decorator like ``asynccontextmanager`` for trio code, whose result is an :class:`Opening`.
 
     ``blocking`` is the class that ``with`` gives. ``closed`` makes the error for calls after the end of the block.
+    ``rests_on`` names the first parameter, if that takes another part, in whose loop this one must run.
     """
 
     def decorate(generator: Callable[P, AsyncIterator[T]]) -> Callable[P, Opening[T, BlockingT]]:
@@ -134,7 +155,8 @@ def for_any_caller(
 
         @wraps(generator)
         def opening(*arguments: P.args, **keywords: P.kwargs) -> Opening[T, BlockingT]:
-            return Opening(make(*arguments, **keywords), blocking, closed)
+            host = (arguments[0] if arguments else keywords.get(rests_on)) if rests_on else None
+            return Opening(make(*arguments, **keywords), blocking, closed, host)
 
         return opening
 
@@ -159,7 +181,7 @@ def _in_asyncio_task() -> bool:
 
 
 @asynccontextmanager
-async def _from_asyncio(loop: LoopThread, closed: Callable[[], Exception]) -> AsyncIterator[Any]:
+async def _from_asyncio(loop: PartLoop, closed: Callable[[], Exception]) -> AsyncIterator[Any]:
     import asyncio  # noqa: PLC0415 - slow to import, and already there if this is called
 
     task = asyncio.current_task()
@@ -197,13 +219,13 @@ async def _from_asyncio(loop: LoopThread, closed: Callable[[], Exception]) -> As
             raise cancellation
 
 
-def _keep_awake(loop: LoopThread, caller: AbstractEventLoop) -> None:
+def _keep_awake(loop: PartLoop, caller: AbstractEventLoop) -> None:
     # Python handles a signal only when the main thread runs, and asyncio.run sets no wake-up descriptor. An idle loop would
     # therefore sleep through a Ctrl-C that reaches one of our threads, or arrives as the loop hands them the GIL.
     if not loop.ended.is_set:
         caller.call_later(SIGNAL_DELAY_SECONDS, _keep_awake, loop, caller)
 
 
-def _raise_failure(loop: LoopThread) -> None:
+def _raise_failure(loop: PartLoop) -> None:
     if loop.failure is not None:
         raise loop.failure from loop.failure.__cause__

@@ -22,15 +22,15 @@ Needs httpx2, from the extra ``etcd``.
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn, cast
 
 import trio
 
-from pyminuteman._util.arguments import check_kind
 from pyminuteman._util.home_loop import HomeLoop
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import NodeId
@@ -45,8 +45,8 @@ from pyminuteman.kv.etcd.index import StoreIndex, StoreKeys
 from pyminuteman.kv.etcd.session import EtcdSession
 from pyminuteman.kv.etcd.values import changed, decode_value, encode_value
 from pyminuteman.kv.lapses import Lapse, Lapses, Version
-from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_key, check_operation
-from pyminuteman.kv.store import Changes, Entry, StoreLimits, check_own_changes
+from pyminuteman.kv.operations import OperationT, SharedKey, SharedValue, ValueT, check_key, check_operation, check_shared_key
+from pyminuteman.kv.store import Changes, Entry, StoreLimits, check_own_changes, check_own_key
 from pyminuteman.kv.watches import Watches
 
 _TOKENS_MAX: Final = 100_000
@@ -118,6 +118,11 @@ class EtcdStore:
         """Internal. This engine has no file that could be damaged."""
         return ""
 
+    async def secure(self) -> str:
+        """Internal. etcd has committed a write before it returns."""
+        await trio.lowlevel.checkpoint()
+        return ""
+
     async def wait_failed(self) -> None:
         """Internal. Wait until a request to etcd has failed since the last call."""
         await self._failed.wait()
@@ -142,19 +147,24 @@ class EtcdStore:
         """Whether the first full read from etcd has finished."""
         return self._is_complete
 
-    async def wait_ready(self) -> None:
+    async def wait_ready(self, seconds: float = math.inf) -> None:
         """Wait for the first full read from etcd. Raises StoreClosed if the store has ended."""
         self._home.check()
-        await self._ready.wait()
+        with trio.move_on_after(seconds):
+            await self._ready.wait()
         self._must_be_open()
+        if not self._ready.is_set():
+            raise StoreUnavailable(f"the store is not ready after {seconds:g} s: {self.problem}")
 
     def own(self) -> dict[str, bytes]:
         return self._home.locked(lambda: dict(self._session.entries))
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
+        check_own_key(key, owner)
         return self._home.locked(lambda: self._index.get(owner, key))
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
+        check_own_key(key)
         return self._home.locked(lambda: self._index.get_all(key))
 
     def get_each(self, keys: Iterable[str]) -> list[Mapping[NodeId, bytes]]:
@@ -168,8 +178,9 @@ class EtcdStore:
     def entries(self, prefix: str = "") -> list[Entry]:
         return self._home.locked(lambda: self._index.entries(prefix))
 
-    def read(self, key: SharedKey) -> SharedValue | None:
-        return self._home.locked(lambda: self._index.read(key))
+    def read(self, key: SharedKey[ValueT, Any]) -> ValueT | None:
+        check_shared_key(key)
+        return cast("ValueT | None", self._home.locked(lambda: self._index.read(key)))
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
         return self._home.locked(lambda: self._index.shared(prefix))
@@ -221,8 +232,8 @@ class EtcdStore:
         check_own_changes(changes, self._session.entries, self._index.entries_count, self._limits)
         await self._session.change_own(changes)
 
-    async def update(self, key: SharedKey, *operations: Operation) -> SharedValue | None:
-        check_kind("key", key, SharedKey, 'a SharedKey, such as SharedKey(Kind.COUNTER, "hits")')
+    async def update(self, key: SharedKey[ValueT, OperationT], *operations: OperationT) -> ValueT | None:
+        check_shared_key(key)
         self._must_be_open()
         check_key(key.name)
         for operation in operations:
@@ -245,7 +256,7 @@ class EtcdStore:
 
         if not await self._session.change_shared(raw, partial(self._mirror.contents.get, raw), make):
             raise StoreUnavailable(f"nothing was changed: every attempt to update {key} conflicted with another writer")
-        return after
+        return cast("ValueT | None", after)
 
     async def leave(self) -> None:
         """Delete this node's entries immediately, and close the store. If this is cancelled, you may call it again.

@@ -70,11 +70,11 @@ def _fields(message: Message, origin: Actor | None) -> list[Any]:  # noqa: PLR09
         case States():
             return [_STATES, [[int(key.kind), key.name, encode_state(state)] for key, state in message.states]]
         case Summary():
-            return [_SUMMARY, message.own, message.shared, *_loss(message)]
+            return [_SUMMARY, message.own, message.shared, *_condition(message)]
         case Same():
-            return [_SAME, *_loss(message)]
+            return [_SAME, *_condition(message)]
         case Buckets():
-            return [_BUCKETS, message.own, message.shared, *_loss(message)]
+            return [_BUCKETS, message.own, message.shared, *_condition(message)]
         case Rows():
             return [
                 _ROWS,
@@ -89,8 +89,19 @@ def _fields(message: Message, origin: Actor | None) -> list[Any]:  # noqa: PLR09
             assert_never(message)
 
 
-def _loss(message: Summary | Same | Buckets) -> list[str]:
-    return [_LOST] if message.has_lost else []
+def _condition(message: Summary | Same | Buckets) -> list[str | int]:
+    """Both fields are left out if all is well."""
+    loss: list[str | int] = [_LOST] if message.has_lost else []
+    return [*loss, message.hops] if message.hops else loss
+
+
+def _read_condition(fields: list[Any]) -> tuple[bool, int]:
+    has_lost = _LOST in fields[:1]
+    match fields[has_lost:]:
+        case [int(hops), *_]:
+            return has_lost, read_integer(hops, 0, U64)
+        case _:
+            return has_lost, 0
 
 
 def _log_part(part: LogPart, origin: Actor | None) -> list[Any]:
@@ -123,12 +134,12 @@ def _message(kind: int, fields: list[Any], origin: Actor | None) -> Message | No
                 tuple([state for item in read_list(fields[0], 0, _LIST_MAX) if (state := _shared_state(item)) is not None])
             )
         case 3:
-            return Summary(_hash(fields[0]), _hash(fields[1]), _LOST in fields[2:3])
+            return Summary(_hash(fields[0]), _hash(fields[1]), *_read_condition(fields[2:]))
         case 4:
-            return Same(_LOST in fields[:1])
+            return Same(*_read_condition(fields))
         case 5:
             own, shared = (read_bytes(field, BUCKETS, BUCKETS, 4) for field in fields[:2])
-            return Buckets(own, shared, _LOST in fields[2:3])
+            return Buckets(own, shared, *_read_condition(fields[2:]))
         case 6:
             return Rows(
                 _buckets(fields[0]),

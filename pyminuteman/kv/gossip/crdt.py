@@ -7,7 +7,7 @@ change adds at most one dot, and removes only dots that its writer has seen. :me
    seen and no longer has was removed, and stays removed.
 2. So join is commutative, associative and idempotent, and a delta (the new dot, with the dots that it removes in its context)
    joined to the old state is the new state: a few dozen bytes describe the change.
-3. A removed value leaves an empty set of dots and its context, until the tombstone time is over.
+3. A removed value leaves an empty set of dots and its context, which is its tombstone.
 
 ==========  ==========================  ========================================================================================
  kind        items                       reads as

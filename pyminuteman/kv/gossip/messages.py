@@ -77,11 +77,13 @@ class Summary:
     """The root hashes of own entries and of shared values, ``HASH_BYTES`` each.
 
     ``has_lost`` says, here and in the replies, that the sender has lost its file, and nobody has restored its shared values.
+    ``hops`` is its distance from a store that is ready (:mod:`pyminuteman.kv.gossip.first_sync`), so 0 if it is ready itself.
     """
 
     own: bytes
     shared: bytes
     has_lost: bool = False
+    hops: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +91,7 @@ class Same:
     """The reply to a matching Summary."""
 
     has_lost: bool = False
+    hops: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +101,7 @@ class Buckets:
     own: bytes
     shared: bytes
     has_lost: bool = False
+    hops: int = 0
 
 
 class Row(NamedTuple):

@@ -11,6 +11,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.kv.errors import Refusal
 from pyminuteman.kv.gossip.entries import Log
 from pyminuteman.kv.gossip.hashes import BucketHashes, bucket_of, hash_of
 from pyminuteman.kv.gossip.messages import LogPart, LogWant, Row
@@ -35,10 +36,6 @@ class StoredLog(NamedTuple):
     whole: bool
     puts: tuple[tuple[str, int, bytes], ...]
     deletes: tuple[str, ...]
-
-
-class Refusal(Exception):
-    """A log part was rejected for too many keys or gaps. A later comparison resends it."""
 
 
 @dataclass(slots=True)
@@ -149,12 +146,16 @@ class OwnerTable:
         """Start our own log for a new epoch, replacing the previous one."""
         log = Log(owner, epoch, base=1)
         log.begin(entries)
-        held = self._owners.setdefault(owner, _Owner())
-        assert held.shown is None or held.shown.epoch != epoch, "an epoch has one log"
-        held.pending = None
-        self._show(owner, held, log)
-        self._rehash(owner, held)
+        self.resume(log)
         return log
+
+    def resume(self, log: Log) -> None:
+        """Take this as our own log."""
+        held = self._owners.setdefault(log.owner, _Owner())
+        assert held.shown is None or held.shown.epoch != log.epoch, "an epoch has one log"
+        held.pending = None
+        self._show(log.owner, held, log)
+        self._rehash(log.owner, held)
 
     def write(self, log: Log, changes: Iterable[tuple[str, bytes | None]]) -> LogPart | None:
         """Write to our own log, the one returned by :meth:`begin`."""
@@ -175,11 +176,15 @@ class OwnerTable:
             log = Log(part.owner, part.epoch, base=part.base, floor=floor)
         size = len(log.entries) + log.growth(part)
         replaced = 0 if held.shown is None else len(held.shown.entries)  # a restarted owner needs its room only once
-        if size > self._keys_max or self.count - replaced + size > self._entries_max:
-            raise Refusal("too many keys")
+        if size > self._keys_max:
+            raise Refusal(
+                f"member {part.owner.short} has over {self._keys_max} entries. Give all members the same own_keys_max"
+            )
+        if self.count - replaced + size > self._entries_max:
+            raise Refusal(f"the members have over {self._entries_max} entries in all. Delete some, or raise entries_max")
         keys = log.receive(part)
-        if keys is None:
-            raise Refusal("too many gaps")
+        if keys is None:  # it has too many gaps, and the part comes again with their repair
+            return False
         if log is held.shown:
             self._index(part.owner, log, keys)
         elif log.complete:

@@ -7,6 +7,8 @@
 3. A database of a later release is rejected untouched. A damaged one is renamed, and the node syncs from its peers.
 4. SQLite silently ignores the damaged rest of a WAL (fileformat.html, "Checksum Algorithm"). No source would bring shared
    values back, so they go on into the main file at once, where damage is noticed.
+5. A new database has the empty table ``incomplete``, until its store has been ready. A run that never got the cluster's data
+   thus leaves nothing that counts as saved data.
 
 Methods block: from trio, call them in a thread, one at a time.
 """
@@ -50,6 +52,7 @@ CREATE TABLE entries (
     owner BLOB NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, value BLOB NOT NULL, PRIMARY KEY (owner, key)
 ) WITHOUT ROWID;
 CREATE TABLE shared (kind INTEGER NOT NULL, name TEXT NOT NULL, state BLOB NOT NULL, PRIMARY KEY (kind, name)) WITHOUT ROWID;
+CREATE TABLE incomplete (unused);
 """
 _log = logging.getLogger("pyminuteman.kv")
 
@@ -59,13 +62,15 @@ class Stored(NamedTuple):
 
     logs: list[Log]
     states: list[tuple[SharedKey, State]]
+    is_complete: bool = False
 
 
 class Batch(NamedTuple):
-    """The changes of one transaction."""
+    """The changes of one transaction. ``completes`` says that the store has become ready."""
 
     logs: list[StoredLog]
     states: list[tuple[SharedKey, bytes | None]]
+    completes: bool = False
 
 
 class _DiskError(StoreDatabaseError):
@@ -130,6 +135,8 @@ class StoreDatabase:
                 transaction.execute("BEGIN IMMEDIATE")
                 _write_logs(transaction, batch.logs)
                 _write_states(transaction, batch.states)
+                if batch.completes:
+                    transaction.execute("DROP TABLE IF EXISTS incomplete")
         except sqlite3.Error as error:
             raise StoreDatabaseError(f"{self._path}: {error}") from error
         if batch.states:
@@ -238,7 +245,8 @@ def _empty_wal(connection: sqlite3.Connection) -> None:
 
 
 def _load(connection: sqlite3.Connection) -> Stored:
-    return Stored(_load_logs(connection), _load_states(connection))
+    (marks,) = connection.execute("SELECT count(*) FROM sqlite_master WHERE name = 'incomplete'").fetchone()
+    return Stored(_load_logs(connection), _load_states(connection), is_complete=not marks)
 
 
 def _load_logs(connection: sqlite3.Connection) -> list[Log]:

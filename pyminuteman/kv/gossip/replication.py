@@ -7,6 +7,8 @@ No step waits for a reply; the next comparison makes up for any loss. Between in
 3. A sends **Rows**: versions and hashes in the buckets that differ.
 4. B sends the **LogPart** and **States** that A lacks, and a **Want** for what B lacks.
 5. A answers the Want.
+
+Only Rows tell a replica what it lacks. So one that is not ready sends its own Buckets in step 3, and the two change roles.
 """
 
 from __future__ import annotations
@@ -14,9 +16,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
+from math import inf
 from typing import Final, assert_never
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.kv.errors import Refusal
+from pyminuteman.kv.gossip.first_sync import FirstSync
+from pyminuteman.kv.gossip.hashes import BucketHashes
 from pyminuteman.kv.gossip.messages import (
     Buckets,
     LogPart,
@@ -30,16 +36,17 @@ from pyminuteman.kv.gossip.messages import (
     Want,
 )
 from pyminuteman.kv.gossip.owner_liveness import OwnerLiveness
-from pyminuteman.kv.gossip.owners import OwnerTable, Refusal
-from pyminuteman.kv.gossip.shared import SharedTable
+from pyminuteman.kv.gossip.owners import OwnerTable
+from pyminuteman.kv.gossip.shared import SharedTable, hash_of_key
 
 PART_BYTES: Final = 48 * 1024
 """Approximate bytes of keys and values per message. Each is processed without yielding, which delays all other tasks."""
-READY: Final = 2
 _ANSWER_BYTES: Final = 16 * 1024 * 1024
 """Reply budget between refills. The excess is left to the next comparison."""
 _ASKED_SECONDS: Final = 2.0
 """How long to wait for a requested log before asking another neighbour."""
+_REFUSAL_SECONDS: Final = 30.0
+"""Data that is still refused has been offered again by then."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,18 +71,31 @@ class Replication:
     """The handler of messages from other replicas. It never accepts or requests the log of ``me``."""
 
     def __init__(
-        self, me: NodeId, owners: OwnerTable, shared: SharedTable, liveness: OwnerLiveness, counters: Counter[str]
+        self,
+        me: NodeId,
+        owners: OwnerTable,
+        shared: SharedTable,
+        liveness: OwnerLiveness,
+        *,
+        first_sync: FirstSync,
+        counters: Counter[str],
     ) -> None:
         self._me = me
         self._owners = owners
         self._shared = shared
         self._liveness = liveness
+        self._first_sync = first_sync
         self._counters = counters
         self._asked: dict[NodeId, float] = {}
         self._budget = _ANSWER_BYTES
-        self.sync_progress = 0
-        """Progress of the initial sync. It reaches :data:`READY` after one comparison without differences, or after two with
-        differences: the first one's repairs are in transit during the second."""
+        self.older: set[NodeId] = set()
+        """The members that run 0.10.0. The caller keeps it up to date."""
+        self.refusal = ""
+        """Why data of other members is being refused; empty if none is."""
+        self._refused_at = -inf
+        self._refused_from: NodeId | None = None
+        self.agreements = 0
+        """How often a neighbour has turned out to have the same shared values."""
         self.needs_repair = False
         """Whether something is known to be missing; the caller resets it."""
         self.has_lost = False
@@ -85,35 +105,50 @@ class Replication:
         """Reset the reply budget and expire pending requests. Called once a second."""
         self._budget = _ANSWER_BYTES
         self._asked = {owner: until for owner, until in self._asked.items() if until > now}
+        if now >= self._refused_at + _REFUSAL_SECONDS:
+            self.refusal = ""
 
-    def summary(self) -> Summary:
-        return Summary(self._owners.hashes.root, self._shared.hashes.root, self.has_lost)
+    def summary(self, to: NodeId) -> Summary:
+        return Summary(self._owners.hashes.root, self._shared_hashes(to).root, self.has_lost, self._first_sync.hops)
 
-    def handle(self, message: Message, sender: NodeId, now: float, wall: float) -> list[Output]:  # noqa: PLR0911 - a table
+    def _buckets(self, to: NodeId) -> Buckets:
+        return Buckets(self._owners.hashes.summary, self._shared_hashes(to).summary, self.has_lost, self._first_sync.hops)
+
+    def _shared_hashes(self, peer: NodeId) -> BucketHashes:
+        return self._shared.hashes_without_old() if peer in self.older else self._shared.hashes
+
+    def handle(  # noqa: PLR0911 - a table
+        self, message: Message, sender: NodeId, now: float, wall: float, *, is_multicast: bool
+    ) -> list[Output]:
+        is_awaited = not is_multicast and not self._first_sync.is_ready  # a multicast has only one change
         match message:
             case LogPart():
-                self._take(message, now)
+                self._take(message, sender, now)
+                if is_awaited:
+                    self._first_sync.note_part(sender, message.owner, now)
                 return []
             case States():
-                for key, state in message.states:
-                    self._shared.receive(key, state, wall)
+                self._merge(message, sender, now, wall)
+                if is_awaited:
+                    self._first_sync.note_states(sender, (hash_of_key(key) for key, _ in message.states), now)
                 return []
             case Summary():
-                return [SendTo(sender, self._compare(message))]
+                return self._on_summary(message, sender, now)
             case Same():
-                self.sync_progress = READY
-                self.has_lost &= message.has_lost
+                self._first_sync.hear(sender, message.hops, now)
+                self._first_sync.take_answer(sender)
+                self._note_comparison(message, sender, now, is_own_equal=True, is_shared_equal=True)
                 return []
             case Buckets():
-                return self._on_buckets(message, sender)
+                return self._on_buckets(message, sender, now)
             case Rows():
-                return self._on_rows(message, sender, now)
+                return self._on_rows(message, sender, now) if self._first_sync.wants_listing(sender, now) else []
             case Want():
                 return self._answer(message.own, message.shared, sender)
             case _:
                 assert_never(message)
 
-    def _take(self, part: LogPart, now: float) -> None:
+    def _take(self, part: LogPart, sender: NodeId, now: float) -> None:
         if part.owner == self._me:
             return
         if not self._liveness.counts(part.owner, part.epoch, now):
@@ -122,32 +157,65 @@ class Replication:
             return
         try:
             self.needs_repair |= not self._owners.receive(part)
-        except Refusal:
+        except Refusal as refusal:
             self._counters["parts_refused"] += 1
+            self.note_refusal(refusal, sender, now)
+            self._first_sync.note_refused_log(part.owner)
             return
         if part.high == part.final:
             self._asked.pop(part.owner, None)
 
-    def _compare(self, theirs: Summary) -> Message:
-        mine = self.summary()
-        if mine.shared == theirs.shared:
-            self.has_lost &= theirs.has_lost
-        if (mine.own, mine.shared) == (theirs.own, theirs.shared):
-            self.sync_progress = READY
-            return Same(self.has_lost)
-        self._counters["comparisons_differing"] += 1
-        return Buckets(self._owners.hashes.summary, self._shared.hashes.summary, self.has_lost)
+    def _merge(self, message: States, sender: NodeId, now: float, wall: float) -> None:
+        for key, state in message.states:
+            try:
+                self._shared.receive(key, state, wall)
+            except Refusal as refusal:
+                self.note_refusal(refusal, sender, now)
 
-    def _on_buckets(self, theirs: Buckets, sender: NodeId) -> list[Output]:
+    def note_refusal(self, refusal: Refusal, sender: NodeId | None, now: float) -> None:
+        self.refusal, self._refused_at, self._refused_from = str(refusal), now, sender
+
+    def _note_comparison(
+        self, theirs: Summary | Same | Buckets, sender: NodeId, now: float, *, is_own_equal: bool, is_shared_equal: bool
+    ) -> None:
+        if not is_shared_equal:
+            return
+        self.has_lost &= theirs.has_lost
+        self.agreements += 1
+        if is_own_equal:
+            self._first_sync.note_equal(sender, now)
+            if sender == self._refused_from:
+                self.refusal = ""
+
+    def _on_summary(self, theirs: Summary, sender: NodeId, now: float) -> list[Output]:
+        self._first_sync.hear(sender, theirs.hops, now)
+        mine = self.summary(sender)
+        is_own_equal, is_shared_equal = mine.own == theirs.own, mine.shared == theirs.shared
+        self._note_comparison(theirs, sender, now, is_own_equal=is_own_equal, is_shared_equal=is_shared_equal)
+        if is_own_equal and is_shared_equal:
+            return [SendTo(sender, Same(self.has_lost, mine.hops))]
+        if self._first_sync.is_fetching(now) and not theirs.hops:  # one that is not ready needs to hear that we are there
+            return []
+        self._counters["comparisons_differing"] += 1
+        return [SendTo(sender, self._buckets(sender))]
+
+    def _on_buckets(self, theirs: Buckets, sender: NodeId, now: float) -> list[Output]:
+        first_sync = self._first_sync
+        first_sync.hear(sender, theirs.hops, now)
+        changes_roles = first_sync.take_answer(sender)
         own = self._owners.hashes.differing(theirs.own)
-        shared = self._shared.hashes.differing(theirs.shared)
-        self.sync_progress += 1
-        if not shared:
-            self.has_lost &= theirs.has_lost
+        shared = self._shared_hashes(sender).differing(theirs.shared)
+        self._note_comparison(theirs, sender, now, is_own_equal=not own, is_shared_equal=not shared)
         if not own and not shared:
             return []
-        self.needs_repair = True
-        return [SendTo(sender, Rows(own, self._owners.rows(own), shared, self._shared.rows(shared)))]
+        if changes_roles:
+            if first_sync.is_fetching(now):
+                return []
+            first_sync.ask_for_listing(sender, now)
+            return [SendTo(sender, self._buckets(sender))]
+        self.needs_repair |= not self.refusal  # haste would only bring what is refused again and again
+        rows = self._shared.rows(shared, without_old=sender in self.older)
+        return [SendTo(sender, Rows(own, self._owners.rows(own), shared, rows))]
 
     def _on_rows(self, theirs: Rows, sender: NodeId, now: float) -> list[Output]:
         mine = {row.owner: row for row in self._owners.rows(theirs.own_buckets)}
@@ -162,8 +230,10 @@ class Replication:
                 want.append(wanted)
         give += [LogWant(owner, 0, 0) for owner in mine]
         differing = {row.key for row in theirs.shared if self._shared.differs(row)}
+        self._first_sync.note_listing(sender, theirs.own, differing, now)
         named = {row.key for row in theirs.shared}
-        only_here = [row.key for row in self._shared.rows(theirs.shared_buckets) if row.key not in named]
+        rows = self._shared.rows(theirs.shared_buckets, without_old=sender in self.older)
+        only_here = [row.key for row in rows if row.key not in named]
         outputs = self._answer(give, [*sorted(differing), *only_here], sender)
         if want or differing:
             outputs.append(SendTo(sender, Want(tuple(want), tuple(sorted(differing)))))
@@ -188,11 +258,12 @@ class Replication:
         batch: list[SharedState] = []
         size = 0
         for state in self._shared.named(shared):
-            batch.append(state)
-            size += self._shared.size(state.key)
-            if size >= PART_BYTES:
+            more = self._shared.size(state.key)
+            if batch and size + more > PART_BYTES:  # the largest value fits into a payload only by itself
                 outputs += self._states(batch, size, sender)
                 batch, size = [], 0
+            batch.append(state)
+            size += more
         return outputs + (self._states(batch, size, sender) if batch else [])
 
     def _states(self, batch: list[SharedState], size: int, sender: NodeId) -> list[Output]:

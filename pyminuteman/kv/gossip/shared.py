@@ -3,25 +3,34 @@
 Pure. Wall times are seconds since 1970.
 
 1. A state changes only by joins, so reordered and duplicated deltas make no difference.
-2. A value without live dots is a tombstone. It expires ``tombstone_seconds`` after its last change, by the writer's timestamp,
-   so all nodes drop it at about the same time and none accepts it again.
+2. A value without live dots is a tombstone. It becomes *old* ``tombstone_seconds`` after its last change, by the writer's
+   timestamp, so at about the same time on all nodes. It then no longer counts against a limit.
+3. The newest :data:`OLD_TOMBSTONES_KEPT` old tombstones are kept and replicated. So a member that returns after any time finds
+   proof of each removal, and nothing is ever dropped only because another member lacks it.
+4. The limits stop local writes. Concurrent writes can add up to more, so far more is accepted from other members.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Sequence
+from heapq import nsmallest
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from pyminuteman.kv.errors import TooManyKeys, ValueTooLarge
+from pyminuteman.kv.errors import Refusal, TooManyKeys, ValueTooLarge
 from pyminuteman.kv.gossip.crdt import State, change, read
 from pyminuteman.kv.gossip.hashes import BucketHashes, bucket_of, hash_of
-from pyminuteman.kv.gossip.messages import SharedRow, SharedState
-from pyminuteman.kv.gossip.state_codec import PackedDots, pack_state, repack_state
+from pyminuteman.kv.gossip.messages import BUCKETS, SharedRow, SharedState
+from pyminuteman.kv.gossip.state_codec import LIST_MAX, PackedDots, pack_state, repack_state
 from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.operations import Operation, SharedKey, SharedValue
 
+OLD_TOMBSTONES_KEPT: Final = 10_000
+MERGE_FACTOR: Final = 4
+"""How many times the limits on counts, and on all bytes together, are accepted from other members."""
+MERGED_MAX_BYTES: Final = 1_000_000
+"""The largest value that is accepted from other members. It fits into the membership's default ``payload_max_bytes``."""
 CLOCK_SKEW_MAX_SECONDS: Final = 86_400
 """Changes further ahead of our wall clock are rejected. The same as the membership's default."""
 _MANY_DOTS: Final = 16
@@ -47,7 +56,7 @@ def _pack_joined(held: _Entry | None, delta: State, joined: State) -> tuple[byte
 
 
 class SharedTable:
-    """One node's shared values. ``keys_max`` includes tombstones, and ``value_max_bytes`` limits the encoded state."""
+    """One node's shared values. ``keys_max`` includes recent tombstones, and ``value_max_bytes`` limits the encoded state."""
 
     def __init__(self, actor: Actor, *, keys_max: int, value_max_bytes: int, tombstone_seconds: float) -> None:
         self.actor = actor
@@ -56,8 +65,13 @@ class SharedTable:
         self._tombstone_seconds = tombstone_seconds
         self._held: dict[SharedKey, _Entry] = {}
         self._names: list[tuple[str, SharedKey]] = []
-        self._by_hash: dict[bytes, SharedKey] = {}
+        """Of all values but the old tombstones; likewise ``_bytes``."""
+        self._bytes = 0
+        self._by_hash: list[dict[bytes, SharedKey]] = [{} for _ in range(BUCKETS)]
         self._tombstones: dict[SharedKey, int] = {}
+        """The recent ones, with the times of their last changes; likewise ``_old``."""
+        self._old: dict[SharedKey, int] = {}
+        self._hashes_of_old = BucketHashes()  # for 0.10.0
         self._floor = 0
         self.hashes = BucketHashes()
         self.refused = 0
@@ -68,7 +82,7 @@ class SharedTable:
         """Values whose states changed; the writer empties it."""
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._names)
 
     @property
     def tombstones(self) -> int:
@@ -100,22 +114,25 @@ class SharedTable:
 
     # -- comparing -----------------------------------------------------------------------------------------------------
 
-    def rows(self, buckets: Iterable[int]) -> tuple[SharedRow, ...]:
-        wanted = frozenset(buckets)
+    def hashes_without_old(self) -> BucketHashes:
+        """For 0.10.0, which drops old tombstones, and would otherwise never find itself equal."""
+        return self.hashes.without(self._hashes_of_old)
+
+    def rows(self, buckets: Iterable[int], *, without_old: bool = False) -> tuple[SharedRow, ...]:
         return tuple(
             SharedRow(hashed, self._held[key].hash)
-            for hashed, key in sorted(self._by_hash.items())
-            if bucket_of(hashed) in wanted
+            for bucket in sorted(buckets)
+            for hashed, key in sorted(self._by_hash[bucket].items())
+            if not (without_old and key in self._old)
         )
 
     def differs(self, row: SharedRow) -> bool:
-        key = self._by_hash.get(row.key)
+        key = self._key_of(row.key)
         return key is None or self._held[key].hash != row.state
 
     def named(self, hashes: Iterable[bytes]) -> list[SharedState]:
         """Look up states by key hash, skipping unknown ones."""
-        keys = (self._by_hash.get(hashed) for hashed in hashes)
-        return [SharedState(key, self._held[key].state) for key in keys if key is not None]
+        return [SharedState(key, self._held[key].state) for key in map(self._key_of, hashes) if key is not None]
 
     # -- changing ------------------------------------------------------------------------------------------------------
 
@@ -129,41 +146,34 @@ class SharedTable:
         delta = change(before, operations, actor=self.actor, floor=self._floor, now=now)
         if not delta.context:
             return None
-        if held is None and len(self._held) >= self._keys_max:
+        if not self._counts(key) and len(self) >= self._keys_max:
             raise TooManyKeys(
                 f"{key} would be one more than {self._keys_max} shared values ({self.tombstones} of them removed ones, "
-                f"which are remembered for {self._tombstone_seconds:g} s)"
+                f"which count for {self._tombstone_seconds:g} s)"
             )
         after = before.join(delta)
         packed, packed_dots = _pack_joined(held, delta, after)
-        if len(packed) > self._value_max and after.dots:  # removal is always allowed
+        room = self._value_max if held is None else max(self._value_max, held.size)  # one that is too large can shrink
+        if len(packed) > room and after.dots:  # removal is always allowed
             raise ValueTooLarge(f"{key} would take {len(packed)} bytes including its metadata; the limit is {self._value_max}")
         self._put(key, after, packed, packed_dots)
         return SharedState(key, delta)
 
-    def receive(self, key: SharedKey, theirs: State, now: float) -> bool:
-        """Merge a remote state or delta. Return False if it was rejected."""
-        held = self._held.get(key)
+    def receive(self, key: SharedKey, theirs: State, now: float) -> None:
+        """Merge a remote state or delta, or raise Refusal."""
         if theirs.changed_at > now + CLOCK_SKEW_MAX_SECONDS:
-            self.refused += 1
-            return False
-        if held is None:
-            if not theirs.dots and self._ended(theirs, now):
-                return True
-            if len(self._held) >= self._keys_max:
-                self.refused += 1
-                return False
-            after = theirs
-        else:
-            after = held.state.join(theirs)
-            if after == held.state:
-                return True
+            raise self._refusal(f"{key} was changed over a day in the future. Set the clock of its writer, or of this host")
+        held = self._held.get(key)
+        after = theirs if held is None else held.state.join(theirs)
+        if held is not None and after == held.state:
+            return
         packed, packed_dots = _pack_joined(held, theirs, after)
-        if len(packed) > 2 * self._value_max:  # so that two concurrent writes at the limit still converge
-            self.refused += 1
-            return False
+        is_old = not after.dots and now >= after.changed_at + self._tombstone_seconds
+        if not is_old:
+            self._check_room(key, after, len(packed))
         self._put(key, after, packed, packed_dots)
-        return True
+        if is_old:
+            self._make_old(key)
 
     def restore(self, key: SharedKey, state: State) -> None:
         self._put(key, state, pack_state(state))
@@ -179,33 +189,72 @@ class SharedTable:
         return taken
 
     def collect(self, now: float) -> None:
-        for key, changed_at in list(self._tombstones.items()):
-            if now >= changed_at + self._tombstone_seconds:
-                held = self._held.pop(key)
-                assert not held.state.dots, "only tombstones expire"
-                mine = held.state.context.get(self.actor)
-                if mine is not None:
-                    self._floor = max(self._floor, mine.upto)
-                hashed = hash_of_key(key)
-                self.hashes.toggle(bucket_of(hashed), held.hash)
-                del self._by_hash[hashed], self._tombstones[key]
-                del self._names[bisect_left(self._names, (key.name, key))]
-                self.unstored.add(key)
+        for key in [key for key, at in self._tombstones.items() if now >= at + self._tombstone_seconds]:
+            self._make_old(key)
+        if (surplus := len(self._old) - OLD_TOMBSTONES_KEPT) > 0:
+            # All members choose the same ones, or they would send them to each other for ever.
+            for _, key in nsmallest(surplus, zip(self._old.values(), self._old, strict=True)):
+                self._forget(key)
 
     # -- internals -----------------------------------------------------------------------------------------------------
 
-    def _ended(self, state: State, now: float) -> bool:
-        return now >= state.changed_at + self._tombstone_seconds
+    def _key_of(self, hashed: bytes) -> SharedKey | None:
+        return self._by_hash[bucket_of(hashed)].get(hashed)
+
+    def _counts(self, key: SharedKey) -> bool:
+        return key in self._held and key not in self._old
+
+    def _refusal(self, reason: str) -> Refusal:
+        self.refused += 1
+        return Refusal(reason)
+
+    def _check_room(self, key: SharedKey, state: State, size: int) -> None:
+        before = self._held[key].size if self._counts(key) else 0
+        keys_max = MERGE_FACTOR * self._keys_max
+        if not before and len(self) >= keys_max:
+            raise self._refusal(f"there are over {keys_max} shared values. Remove some, or raise shared_keys_max")
+        if size > MERGED_MAX_BYTES or max(len(state.dots), len(state.context)) > LIST_MAX:
+            raise self._refusal(f"{key} would have over {MERGED_MAX_BYTES} bytes or {LIST_MAX} elements. Remove some of them")
+        if size > before and self._bytes + size - before > keys_max * self._value_max:
+            raise self._refusal(
+                f"the shared values would take over {keys_max * self._value_max} bytes. Remove some, or raise shared_keys_max"
+            )
+
+    def _make_old(self, key: SharedKey) -> None:
+        held = self._held[key]
+        self._old[key] = self._tombstones.pop(key)
+        self._hashes_of_old.toggle(bucket_of(hash_of_key(key)), held.hash)
+        self._bytes -= held.size
+        del self._names[bisect_left(self._names, (key.name, key))]
+        if held.size > self._value_max // 2:  # its writers' many lives would leave no room for a new value of that name
+            self._forget(key)
+
+    def _forget(self, key: SharedKey) -> None:
+        held, hashed = self._held.pop(key), hash_of_key(key)
+        assert not held.state.dots, "only tombstones are forgotten"
+        mine = held.state.context.get(self.actor)
+        if mine is not None:
+            self._floor = max(self._floor, mine.upto)
+        for hashes in self.hashes, self._hashes_of_old:
+            hashes.toggle(bucket_of(hashed), held.hash)
+        del self._by_hash[bucket_of(hashed)][hashed], self._old[key]
+        self.unstored.add(key)
 
     def _put(self, key: SharedKey, state: State, packed: bytes, packed_dots: PackedDots | None = None) -> None:
         hashed = hash_of_key(key)
         bucket = bucket_of(hashed)
         held = self._held.get(key)
         if held is None:
-            self._by_hash[hashed] = key
+            self._by_hash[bucket][hashed] = key
+            insort(self._names, (key.name, key))
+        elif self._old.pop(key, None) is not None:
+            self._hashes_of_old.toggle(bucket, held.hash)
             insort(self._names, (key.name, key))
         else:
+            self._bytes -= held.size
+        if held is not None:
             self.hashes.toggle(bucket, held.hash)
+        self._bytes += len(packed)
         # Hash the key too, or two equal values in one bucket would cancel out.
         self._held[key] = _Entry(state, hash_of(hashed + packed), len(packed), packed_dots)
         self.hashes.toggle(bucket, self._held[key].hash)
@@ -213,6 +262,7 @@ class SharedTable:
             self._tombstones.pop(key, None)
         else:
             self._tombstones[key] = state.changed_at
-        self.changed.add(key)
+        if state.dots or (held is not None and held.state.dots):
+            self.changed.add(key)
         self.unstored.add(key)
-        assert len(self._held) == len(self._names), "each value is found by its name"
+        assert len(self._held) == len(self._names) + len(self._old), "each value is found by its name"

@@ -27,7 +27,8 @@ from pyminuteman.kv.operations import Kind, SharedKey, check_key
 _NUMBER_MAX: Final = 1 << 62
 """Largest dot number: never reached by counting, and its successor still fits."""
 _DOT_FIELDS: Final = 6
-_LIST_MAX: Final = 65_536
+LIST_MAX: Final = 65_536
+"""The most dots, and the most actors, that a state can have."""
 _ROW_BYTES: Final = 256
 """The first size of the buffer for one dot. It grows if needed."""
 _KINDS: Final = {int(kind): kind for kind in Kind}
@@ -90,11 +91,11 @@ def _dot(place: int, number: int, item: Item) -> list[Any]:
 
 def decode_state(kind: Kind, fields: object) -> State:
     """Decode the state of a value of this kind, or raise ValueError with the reason."""
-    changed_at, actors, dots = read_list(fields, 3, _LIST_MAX)[:3]  # later versions may add fields
+    changed_at, actors, dots = read_list(fields, 3, LIST_MAX)[:3]  # later versions may add fields
     context: dict[Actor, Seen] = {}
     order: list[Actor] = []
-    for row in read_list(actors, 0, _LIST_MAX):
-        node, epoch, *numbers = read_list(row, 3, _LIST_MAX)
+    for row in read_list(actors, 0, LIST_MAX):
+        node, epoch, *numbers = read_list(row, 3, LIST_MAX)
         if type(node) is not bytes:
             raise ValueError("an actor is a node id")
         actor = Actor(NodeId(node), read_integer(epoch, 0, _NUMBER_MAX))
@@ -106,8 +107,8 @@ def decode_state(kind: Kind, fields: object) -> State:
         context[actor] = seen
         order.append(actor)
     items: dict[Dot, Item] = {}
-    for row in read_list(dots, 0, _LIST_MAX):
-        place, number, *rest = read_list(row, 2, _LIST_MAX)[:_DOT_FIELDS]
+    for row in read_list(dots, 0, LIST_MAX):
+        place, number, *rest = read_list(row, 2, LIST_MAX)[:_DOT_FIELDS]
         actor = order[read_integer(place, 0, len(order) - 1)]
         dot = Dot(actor, read_integer(number, 1, _NUMBER_MAX))
         if dot in items or dot.number not in context[actor]:

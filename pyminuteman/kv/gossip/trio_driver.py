@@ -1,84 +1,64 @@
 """The gossip engine: a replica on a membership, with trio.
 
-    async with open_membership(...) as membership, open_store(membership, path=Path("/var/lib/minuteman/store.db")) as store:
-        await store.put_own("vips/tcp:198.18.0.1:80", b"...")
-        async with store.watch("vips/") as watch:
-            async for changes in watch: ...
-
 Writes go to all by :meth:`Membership.multicast <pyminuteman.membership.Membership.multicast>`, and comparisons with a
 neighbour by :meth:`Membership.unicast <pyminuteman.membership.Membership.unicast>`, both under one topic. All tasks
-run within the block of :func:`open_store`.
+run within the block of :func:`~pyminuteman.kv.open_store`.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-import os
-import random
 from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
-from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn, cast
 
 import trio
 
 from pyminuteman._system.wall_clock import WallOffset
-from pyminuteman._util.arguments import check_kind
-from pyminuteman._util.event_loop import check_trio
 from pyminuteman._util.home_loop import HomeLoop
-from pyminuteman._util.home_process import HomeProcess
-from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.portal.proxies import proxied_as
 from pyminuteman.addresses import NodeId
-from pyminuteman.kv.errors import RemoteStoreError, StoreClosed, StoreDatabaseError
+from pyminuteman.kv.errors import RemoteStoreError, StoreClosed, StoreDatabaseError, StoreUnavailable
 from pyminuteman.kv.gossip.codec import decode, encode
 from pyminuteman.kv.gossip.messages import LogPart
-from pyminuteman.kv.gossip.owner_liveness import Presence
 from pyminuteman.kv.gossip.persistence import Batch, StoreDatabase
-from pyminuteman.kv.gossip.replica import ALONE_SECONDS, Replica
+from pyminuteman.kv.gossip.replica import Replica
 from pyminuteman.kv.gossip.replication import Broadcast, Output
 from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.lapses import Lapses
-from pyminuteman.kv.operations import Operation, SharedKey, SharedValue
-from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED, Changes, Entry, StoreLimits
-from pyminuteman.kv.watches import Watches
+from pyminuteman.kv.operations import OperationT, SharedKey, SharedValue, ValueT, check_shared_key
+from pyminuteman.kv.store import NO_NEIGHBOUR, Changes, Entry, StoreLimits, check_own_key
+from pyminuteman.kv.watches import Watch, Watches
 from pyminuteman.membership import (
     Delivered,
     LocalProtocolError,
     Membership,
-    MemberStatus,
 )
-from pyminuteman.membership.driver.trio_driver import other_contacts
+from pyminuteman.membership.driver.trio_driver import ask_unmet_contacts, config_of, other_contacts, unmet_contacts
 
 TOPIC: Final = "kv"
 _PACKETS_KEPT: Final = 4096
 """Size of the packet queue. On overflow the oldest are dropped, and repaired by a comparison."""
 _STORE_INTERVAL_SECONDS: Final = 0.2
 """Minimum time between writes to disk."""
+_DISK_PATIENCE_SECONDS: Final = 0.5
+"""After this long, :meth:`GossipStore.secure` also asks the neighbours."""
+_SECURE_SECONDS: Final = 3.0
+_ASK_AGAIN_SECONDS: Final = 0.1
+_WARNING_SECONDS: Final = 60.0
 _FORGET_INTERVAL_SECONDS: Final = 60.0
 _log = logging.getLogger("pyminuteman.kv")
 
-_PRESENCES: Final = {
-    MemberStatus.ALIVE: Presence.ALIVE,
-    MemberStatus.SUSPECT: Presence.ALIVE,
-    MemberStatus.UNHEARD: Presence.ALIVE,
-    MemberStatus.DOWN: Presence.AWAY,
-    MemberStatus.LEFT: Presence.LEFT,
-}
-
-
-def presence_of(status: MemberStatus) -> Presence:
-    """Map a member's status to its presence. Suspect and unheard members count as alive."""
-    return _PRESENCES[status]
-
 
 class GossipStore:
-    """A :class:`~pyminuteman.kv.store.Store` replicated on every node, returned by :func:`open_store`."""
+    """A :class:`~pyminuteman.kv.store.Store` replicated on every node, returned by :func:`~pyminuteman.kv.open_store`."""
 
     def __init__(self, membership: Membership, replica: Replica, database: StoreDatabase | None) -> None:
         self._home = HomeLoop("store", StoreClosed)
         self._membership = membership
+        self._payload_max = config_of(membership).payload_max_bytes
         self._replica = replica
         self._clock = WallOffset()
         self._database = database
@@ -91,6 +71,9 @@ class GossipStore:
         self._closed = False
         self._malformed = self._unknown = self._faults = self._write_failures = 0
         self._disk_problem = ""
+        self._is_urgent, self._next_write = trio.Event(), trio.Event()
+        self._is_stored_as_complete = replica.first_sync.has_saved
+        self._warn_at = -math.inf
 
     def __reduce__(self) -> NoReturn:
         raise self._home.copy_refused()
@@ -128,30 +111,39 @@ class GossipStore:
         if self._closed:
             return "the store has ended"
         if not self._replica.is_ready:
-            return NOT_COMPARED
+            return self._replica.first_sync.problem
+        if faults := [fault for fault in (self._disk_problem, self._refusal) if fault]:
+            return "; ".join(faults)
         if self._membership.active_view:
-            return self._disk_problem
-        if self._membership.members() or other_contacts(self._membership):
-            return self._disk_problem or NO_NEIGHBOUR
-        return self._disk_problem
+            return ""
+        return NO_NEIGHBOUR if self._membership.members() or other_contacts(self._membership) else ""
+
+    @property
+    def _refusal(self) -> str:
+        return self._replica.refusal and f"the members' copies differ, because {self._replica.refusal}"
 
     @property
     def is_complete(self) -> bool:
         return self._replica.is_ready
 
-    async def wait_ready(self) -> None:
-        """Wait for the initial sync, or for ``alone_seconds`` without a neighbour. Raises StoreClosed once the store ends."""
+    async def wait_ready(self, seconds: float = math.inf) -> None:
+        """Wait until the cluster's data has arrived. Raises StoreUnavailable after ``seconds``, and StoreClosed at the end."""
         self._home.check()
-        await self._ready.wait()
+        with trio.move_on_after(seconds):
+            await self._ready.wait()
         self._must_be_open()
+        if not self._ready.is_set():
+            raise StoreUnavailable(f"the store is not ready after {seconds:g} s: {self.problem}")
 
     def own(self) -> dict[str, bytes]:
         return self._home.locked(self._replica.own)
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
+        check_own_key(key, owner)
         return self._home.locked(lambda: self._replica.owners.get(owner, key))
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
+        check_own_key(key)
         return self._home.locked(lambda: self._replica.owners.get_all(key))
 
     def get_each(self, keys: Iterable[str]) -> list[Mapping[NodeId, bytes]]:
@@ -165,16 +157,22 @@ class GossipStore:
     def entries(self, prefix: str = "") -> list[Entry]:
         return self._home.locked(lambda: self._replica.owners.entries(prefix))
 
-    def read(self, key: SharedKey) -> SharedValue | None:
-        return self._home.locked(lambda: self._replica.read(key))
+    def read(self, key: SharedKey[ValueT, Any]) -> ValueT | None:
+        check_shared_key(key)
+        return cast("ValueT | None", self._home.locked(lambda: self._replica.read(key)))
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
         return self._home.locked(lambda: self._replica.shared.values(prefix))
 
+    def _open_watch(self, prefix: str = "") -> Watch:
+        if not self._closed:  # the watch of a closed store only ends, also where its loop has gone
+            self._home.check()
+        return self._watches.open(prefix)
+
+    @proxied_as(_open_watch)
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[Changes]]:
-        self._home.check()
-        with self._watches.watch(prefix) as watch:
+        with closing(self._open_watch(prefix)) as watch:
             yield watch
 
     def metrics(self) -> dict[str, int | float]:
@@ -208,20 +206,40 @@ class GossipStore:
         await self._publish(outputs)
 
     @trio.lowlevel.enable_ki_protection
-    async def update(self, key: SharedKey, *operations: Operation) -> SharedValue | None:
-        check_kind("key", key, SharedKey, 'a SharedKey, such as SharedKey(Kind.COUNTER, "hits")')
+    async def update(self, key: SharedKey[ValueT, OperationT], *operations: OperationT) -> ValueT | None:
+        check_shared_key(key)
         self._must_be_open()
         self._replica.wall_offset = self._clock.read()
         outputs = self._home.locked(lambda: self._replica.update(key, operations, trio.current_time()))
         value = self._replica.read(key)
         await self._publish(outputs)
-        return value
+        return cast("ValueT | None", value)
 
     async def _publish(self, outputs: Iterable[Output]) -> None:
         """Send a write even if its caller is cancelled. Other nodes would miss it until the next comparison."""
         with trio.CancelScope(shield=True):  # sending never waits for the network
             await self._perform(outputs)
         await trio.lowlevel.checkpoint()
+
+    async def secure(self) -> str:
+        """Internal. Wait briefly until the shared values are on the disk or at a neighbour. Return why they are not."""
+        if self._database is None:  # nothing of it is meant to outlast the process
+            return ""
+        written = self._next_write
+        self._unstored.set()
+        self._is_urgent.set()
+        with trio.move_on_after(_SECURE_SECONDS):
+            with trio.move_on_after(_DISK_PATIENCE_SECONDS):
+                await written.wait()
+            agreements = self._replica.agreements
+            while self._replica.agreements == agreements:
+                neighbours = [peer.id for peer in self._membership.active_view]
+                if written.is_set() and not (self._disk_problem and neighbours):
+                    return self._disk_problem
+                await self._perform(self._home.locked(partial(self._replica.compare, neighbours)))
+                await trio.sleep(_ASK_AGAIN_SECONDS)
+            return ""
+        return self._disk_problem if written.is_set() else f"the disk has not taken it within {_SECURE_SECONDS:g} s"
 
     async def leave(self) -> None:
         """Leave the cluster, which makes the other nodes drop our entries."""
@@ -242,10 +260,9 @@ class GossipStore:
         membership, replica = self._membership, self._replica
         with membership.notifications() as notifications:
             now = trio.current_time()
-            for node, member in membership.members().items():
-                replica.notice(node, member.record.epoch, presence_of(member.status), now)
-            replica.neighbours([peer.id for peer in membership.active_view], now)
+            replica.meet(membership.members().values(), membership.active_view, now)
             outputs = replica.start(now, entries)
+            self._follow_contacts()
             if membership.me.epoch != replica.me.epoch:  # it was taken while the database loaded, before we listened
                 outputs = replica.change_epoch(membership.me.epoch)
             task_status.started()
@@ -274,7 +291,8 @@ class GossipStore:
         if self._home.is_inherited:  # the database is the parent's
             return
         replica = self._replica
-        batch = Batch(replica.owners.take_unstored(), replica.shared.take_unstored())
+        completes = replica.is_ready and not self._is_stored_as_complete
+        batch = Batch(replica.owners.take_unstored(), replica.shared.take_unstored(), completes)
         if not any(batch):
             return
         try:
@@ -289,6 +307,7 @@ class GossipStore:
             replica.shared.unstored.update(key for key, _ in batch.states)
         else:
             self._disk_problem = ""
+            self._is_stored_as_complete |= completes
 
     async def _run_packets(self) -> None:
         async for packet in self._inbox:
@@ -312,7 +331,15 @@ class GossipStore:
             return []
         if not is_unicast and isinstance(message, LogPart) and message.owner != sender:
             raise RemoteStoreError("a node may multicast only its own log")
-        return self._home.locked(lambda: self._replica.handle(message, sender, trio.current_time()))
+        return self._home.locked(
+            lambda: self._replica.handle(message, sender, trio.current_time(), is_multicast=not is_unicast)
+        )
+
+    def _follow_contacts(self) -> None:
+        if self._replica.is_ready:
+            return
+        if self._replica.first_sync.follow_contacts(other_contacts(self._membership), unmet_contacts(self._membership)):
+            ask_unmet_contacts(self._membership)
 
     async def _run_timers(self) -> None:
         while True:
@@ -321,6 +348,7 @@ class GossipStore:
             with trio.move_on_at(self._wake_at):
                 await self._sooner.wait()
             self._replica.wall_offset = self._clock.read()
+            self._follow_contacts()
             outputs = self._home.locked(lambda: self._replica.wake(trio.current_time()))
             await self._perform(outputs)
 
@@ -332,9 +360,12 @@ class GossipStore:
     async def _run_disk(self, database: StoreDatabase) -> None:
         while True:
             await self._unstored.wait()
-            self._unstored = trio.Event()
+            written = self._next_write
+            self._unstored, self._is_urgent, self._next_write = trio.Event(), trio.Event(), trio.Event()
             await self.store(database)
-            await trio.sleep(_STORE_INTERVAL_SECONDS)
+            written.set()
+            with trio.move_on_after(_STORE_INTERVAL_SECONDS):
+                await self._is_urgent.wait()
             if self._disk_problem:
                 self._unstored.set()
 
@@ -347,77 +378,29 @@ class GossipStore:
             self._watches.put(own, values)
         if owners.unstored or shared.unstored:
             self._unstored.set()
-        if self._replica.is_ready:
+        if self._replica.is_ready and not self._ready.is_set():
             self._ready.set()
+            self._unstored.set()
+        if self._replica.refusal and trio.current_time() >= self._warn_at:
+            self._warn_at = trio.current_time() + _WARNING_SECONDS
+            _log.warning("%s", self._refusal)
         if self._replica.next_wake < self._wake_at:
             self._sooner.set()
+        await self._send(outputs)
+
+    async def _send(self, outputs: Iterable[Output]) -> None:
         me = self._membership.me
         origin = Actor(me.id, me.epoch)
         try:
             for output in outputs:
-                if isinstance(output, Broadcast):
-                    await self._membership.multicast(TOPIC, encode(output.message, origin=origin))
+                payload = encode(output.message, origin=origin if isinstance(output, Broadcast) else None)
+                if len(payload) > self._payload_max:
+                    reason = f"a message of {len(payload)} bytes cannot be sent. Raise the membership's payload_max_bytes"
+                    self._replica.note_unsent(reason, trio.current_time())
+                elif isinstance(output, Broadcast):
+                    await self._membership.multicast(TOPIC, payload)
                 else:
-                    await self._membership.unicast(output.to, TOPIC, encode(output.message))
+                    await self._membership.unicast(output.to, TOPIC, payload)
         except LocalProtocolError:
             if not self._closed:
                 _log.debug("this node has left: nothing more can be published")
-
-
-@asynccontextmanager
-async def open_store(
-    membership: Membership,
-    *,
-    limits: StoreLimits | None = None,
-    path: str | os.PathLike[str] | None = None,
-    alone_seconds: float = ALONE_SECONDS,
-    rng: random.Random | None = None,
-) -> AsyncIterator[GossipStore]:
-    """Run a replica of the cluster's store for the duration of the block.
-
-    This node's entries on disk are republished immediately, so delete any that are outdated. Other nodes drop them when it
-    leaves, or a lease after it goes down; ending the block alone withdraws nothing.
-
-    Args:
-        membership: This node's membership. It carries one store at a time, and must outlive it.
-        limits: The same on all nodes.
-        path: The database file, created if missing. With None nothing is stored, and each start syncs from the other nodes.
-        alone_seconds: After this long without a neighbour, the node assumes that it is the first and becomes ready. Set it
-            above the time to join; with contacts, await ``membership.wait_joined()`` first.
-        rng: For reproducible tests.
-
-    Raises:
-        NoTrioLoop: Trio does not run here; the text says how to run it under asyncio.
-        StoreDatabaseError: The database is of a later release, or cannot be used.
-    """
-    check_trio("open_store")
-    me = membership.me
-    replica = Replica(
-        Actor(me.id, me.epoch),
-        limits=limits or StoreLimits(),
-        rng=rng or random.Random(),  # noqa: S311 - when to compare, and with whom
-        wall_offset=WallOffset().read(),
-        alone_seconds=alone_seconds,
-    )
-    home, database = HomeProcess(), None
-    entries: dict[str, bytes] = {}
-    if path is not None:
-        database = await trio.to_thread.run_sync(StoreDatabase, Path(path))
-    try:
-        if database is not None:
-            stored = await trio.to_thread.run_sync(database.load)
-            entries = replica.restore(stored.logs, stored.states, trio.current_time())
-            if database.loss:
-                replica.note_loss()
-        store = GossipStore(membership, replica, database)
-        try:
-            async with open_background() as nursery:
-                await nursery.start(store.run, entries)
-                yield store
-        finally:
-            store.end()
-            if database is not None:
-                await store.store(database)
-    finally:
-        if database is not None and home.is_current:  # closing writes to the file
-            database.close()

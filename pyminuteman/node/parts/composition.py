@@ -16,8 +16,9 @@ from pyminuteman.controller.claims.own import Vouch
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.kv import GossipStore, open_store
-from pyminuteman.kv.gossip.replica import ALONE_SECONDS
+from pyminuteman.kv import GossipStore
+from pyminuteman.kv.gossip.first_sync import ALONE_SECONDS
+from pyminuteman.kv.gossip.opening import running_store
 from pyminuteman.kv.lapses import LapsingStore
 from pyminuteman.membership import Keyring, Membership, load_key_file, open_membership
 from pyminuteman.sources.base import Source
@@ -64,11 +65,12 @@ def store_of(
     """A context manager that opens the store; enter it within the membership's. A single host waits for no neighbour."""
     store = config.store
     if store.engine == "gossip":
-        gossip: AbstractAsyncContextManager[GossipStore] = open_store(
+        gossip: AbstractAsyncContextManager[GossipStore] = running_store(
             membership,
             limits=store.limits,
             path=config.node.state_directory / _STORE_FILE,
             alone_seconds=0.0 if is_single else ALONE_SECONDS,
+            is_of_node=True,
         )
         return gossip
     from pyminuteman.etcd.client import EtcdCredentials  # noqa: PLC0415 - slow to import, and few stores are in etcd

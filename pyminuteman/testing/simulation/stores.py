@@ -7,16 +7,18 @@ current, outdated or lost, independently of the node's identity.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from random import Random
 from typing import Final
 
+from pyminuteman import __version__
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.kv.gossip.codec import decode, encode
 from pyminuteman.kv.gossip.crdt import State
 from pyminuteman.kv.gossip.entries import Log
 from pyminuteman.kv.gossip.messages import BUCKETS
-from pyminuteman.kv.gossip.replica import Replica
+from pyminuteman.kv.gossip.replica import Predecessors, Replica
 from pyminuteman.kv.gossip.replication import Broadcast, Output
 from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.operations import Add, AddElement, Enable, Operation, Remove, RemoveElement, SharedKey
@@ -48,18 +50,28 @@ _KEYS: Final = 6
 class _Disk:
     logs: list[tuple[NodeId, int, int, int, dict[str, tuple[int, bytes]]]]
     states: list[tuple[SharedKey, State]]
+    is_complete: bool
 
 
 class StoreCore(MembershipNode):
     """A membership node with a store replica; ``cores`` holds its disk and the change listeners."""
 
     limits = LIMITS
+    is_of_node = False
 
     def __init__(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float, cores: StoreCores) -> None:
-        super().__init__(me, config=config, rng=rng, wall_offset=wall_offset)
+        super().__init__(replace(me, release=__version__), config=config, rng=rng, wall_offset=wall_offset)
         self._cores = cores
-        self._has_left = False
-        self.replica = Replica(Actor(me.id, me.epoch), limits=self.limits, rng=rng, wall_offset=wall_offset)
+        self._has_left = self._was_ready = False
+        self._new_replica = partial(
+            Replica,
+            limits=self.limits,
+            rng=rng,
+            wall_offset=wall_offset,
+            is_of_node=self.is_of_node,
+            predecessors=Predecessors(),
+        )
+        self.replica = self._new_replica(Actor(me.id, me.epoch))
 
     @property
     def next_wake(self) -> float:
@@ -67,20 +79,38 @@ class StoreCore(MembershipNode):
         return mine if self._has_left else min(mine, self.replica.next_wake)
 
     def start(self, now: float, *, contacts: Sequence[Endpoint] = (), known: Sequence[Peer] = ()) -> list[Effect]:
-        disk = self._cores.disks.get(self.me.id)
-        entries: dict[str, bytes] = {}
-        if disk is not None:
-            logs = [Log.restored(*stored) for stored in disk.logs]
-            entries = self.replica.restore(logs, disk.states, now)
+        entries = self._restore(now)
         effects = super().start(now, contacts=contacts, known=known)
-        return self._drive_replica(effects, self.replica.start(now, entries), now)
+        return self._drive_replica(effects + self._follow_contacts(now), self.replica.start(now, entries), now)
+
+    def reopen(self, now: float, *, has_file: bool) -> list[Effect]:
+        """Close the store and open another, while the membership runs on."""
+        self.save()
+        self.replica, self._was_ready = self._new_replica(Actor(self.me.id, self.me.epoch)), False
+        entries = self._restore(now) if has_file else {}
+        self.replica.meet(self.members().values(), self.active_view, now)
+        return self._drive_replica(self._follow_contacts(now), self.replica.start(now, entries), now)
+
+    def _restore(self, now: float) -> dict[str, bytes]:
+        disk = self._cores.disks.get(self.me.id)
+        if disk is None:
+            return {}
+        self.replica.first_sync.has_saved = disk.is_complete
+        return self.replica.restore([Log.restored(*stored) for stored in disk.logs], disk.states, now)
 
     def handle(self, event: Received, now: float) -> list[Effect]:
         return self._drive_replica(super().handle(event, now), (), now)
 
     def wake(self, now: float) -> list[Effect]:
         effects = super().wake(now)
-        return effects if self._has_left else self._drive_replica(effects, self.replica.wake(now), now)
+        if self._has_left:
+            return effects
+        return self._drive_replica(effects + self._follow_contacts(now), self.replica.wake(now), now)
+
+    def _follow_contacts(self, now: float) -> list[Effect]:
+        if not self.replica.is_ready and self.replica.first_sync.follow_contacts(self.contacts, self.unmet_contacts):
+            return self.ask(self.unmet_contacts, now)
+        return []
 
     def leave(self, now: float) -> list[Effect]:
         self._has_left = True
@@ -103,6 +133,7 @@ class StoreCore(MembershipNode):
                 for row in shared.named(summary.key for summary in shared.rows(range(BUCKETS)))
                 for key, state in [row]
             ],
+            self.replica.is_ready or self.replica.first_sync.has_saved,
         )
 
     def _drive_replica(self, effects: Iterable[Effect], outputs: Iterable[Output], now: float) -> list[Effect]:
@@ -119,6 +150,9 @@ class StoreCore(MembershipNode):
                 listener(self)
             self.replica.owners.changed.clear()
             self.replica.shared.changed.clear()
+        if self.replica.is_ready and not self._was_ready:
+            self._was_ready = True
+            self._cores.on_ready(self)
         return done
 
     def _send_outputs(self, outputs: Iterable[Output], now: float) -> list[Effect]:
@@ -135,7 +169,7 @@ class StoreCore(MembershipNode):
             case Delivered(id_, topic, payload) if topic == _TOPIC:
                 origin = Actor(id_.origin, id_.epoch) if id_.number else None
                 message = decode(payload, origin=origin)
-                return [] if message is None else self.replica.handle(message, id_.origin, now)
+                return [] if message is None else self.replica.handle(message, id_.origin, now, is_multicast=bool(origin))
             case _:
                 return self.replica.on_membership(notification, now)
 
@@ -150,6 +184,7 @@ class StoreCores:
     Attributes:
         disks: What each node's database holds, by id.
         listeners: Called with a core whose replica has changed, before anything else happens.
+        on_ready: Likewise, with one whose replica has become ready.
     """
 
     def __init__(self, seed: int, fates: Sequence[str] = ("now", "then", "lost")) -> None:
@@ -157,6 +192,7 @@ class StoreCores:
         self._fates = fates
         self.disks: dict[NodeId, _Disk] = {}
         self.listeners: list[Callable[[StoreCore], None]] = []
+        self.on_ready: Callable[[StoreCore], object] = lambda _core: None
         self._last: dict[NodeId, StoreCore] = {}
 
     def __call__(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:

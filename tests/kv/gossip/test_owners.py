@@ -7,10 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.kv.errors import Refusal
 from pyminuteman.kv.gossip.entries import GAPS_MAX, Log
 from pyminuteman.kv.gossip.hashes import bucket_of
 from pyminuteman.kv.gossip.messages import BUCKETS, LogPart, LogWant, Row
-from pyminuteman.kv.gossip.owners import OwnerTable, Refusal
+from pyminuteman.kv.gossip.owners import OwnerTable
 from pyminuteman.kv.store import Entry
 from tests.kv.support import EPOCH, node
 
@@ -140,7 +141,7 @@ def test_too_many_keys_are_refused_and_the_version_stays_so_that_they_come_again
         source = log(a=b"1", b=b"1")
         feed(held, source)
         version = source.version
-        with pytest.raises(Refusal, match="too many keys"):
+        with pytest.raises(Refusal, match=r"over \d entries"):
             held.receive(writes(source, c=b"1"))
         assert held.row(ONE) == Row(ONE, EPOCH, version)
         source.write([("a", None)])
@@ -165,14 +166,15 @@ def test_a_full_table_takes_the_log_of_an_owner_that_has_restarted() -> None:
     assert [entry.key for entry in held.entries("")] == ["c", "d"]
 
 
-def test_too_many_gaps_are_refused() -> None:
+def test_a_part_that_would_open_too_many_gaps_is_left_to_the_repair() -> None:
     held = table(keys_max=1000, entries_max=1000)
     source = log()
     parts = [writes(source, **{f"k{number}": b""}) for number in range(2 * GAPS_MAX + 2)]
     for part in parts[: 2 * GAPS_MAX : 2]:
         assert not held.receive(part)
-    with pytest.raises(Refusal, match="too many gaps"):
-        held.receive(parts[-2])
+    before = held.entries("")
+    assert not held.receive(parts[-2])
+    assert held.entries("") == before
 
 
 def test_two_tables_with_the_same_logs_have_the_same_hashes_however_they_came_by_them() -> None:

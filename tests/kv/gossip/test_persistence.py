@@ -52,11 +52,11 @@ def content(path: Path) -> dict[tuple[int, str], tuple[int, bytes]]:
 
 def test_what_is_written_is_loaded(path: Path) -> None:
     with StoreDatabase(path) as database:
-        assert database.load() == ([], [])
+        assert database.load() == ([], [], False)
         database.write(Batch([stored(1, 2, a=b"1", b=b"1"), stored(2, 2, a=b"2")], [(SET, pack_state(a_state()))]))
         database.write(Batch([stored(1, 4, a=b"3", deletes=("b",))], []))
     with StoreDatabase(path) as database:
-        logs, states = database.load()
+        logs, states, _ = database.load()
     assert states == [(SET, a_state())]
     assert {(log.owner, log.epoch, log.version) for log in logs} == {(node(1), EPOCH, 4), (node(2), EPOCH, 2)}
     assert content(path) == {(1, "a"): (4, b"3"), (2, "a"): (2, b"2")}
@@ -109,7 +109,7 @@ def test_a_failed_write_leaves_the_database_intact(path: Path) -> None:
 def test_a_file_that_is_no_database_is_set_aside(path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path.write_bytes(b"no database at all " * 1000)
     with StoreDatabase(path) as database:
-        assert database.load() == ([], [])
+        assert database.load() == ([], [], False)
         database.write(Batch([stored(1, 2, a=b"1")], []))
     assert "is damaged" in caplog.text
     assert path.with_name("store.db.damaged").read_bytes().startswith(b"no database")
@@ -132,7 +132,7 @@ def test_a_database_whose_content_is_damaged_is_set_aside(path: Path, damage: st
         connection.execute(damage)
     connection.close()
     with StoreDatabase(path) as database:
-        assert database.load() == ([], [])
+        assert database.load() == ([], [], False)
         database.write(Batch([stored(1, 2, a=b"2")], []))
     assert "is damaged" in caplog.text
     assert content(path) == {(1, "a"): (2, b"2")}
@@ -142,7 +142,7 @@ def test_a_damaged_database_that_cannot_be_renamed_is_ignored(path: Path) -> Non
     path.write_bytes(b"no database at all " * 1000)
     path.with_name("store.db.damaged").mkdir()
     with StoreDatabase(path) as database:
-        assert database.load() == ([], [])
+        assert database.load() == ([], [], False)
         with pytest.raises(StoreDatabaseError, match="damaged, and cannot be set aside"):
             database.write(Batch([stored(1, 2, a=b"1")], []))
         path.with_name("store.db.damaged").rmdir()
@@ -326,3 +326,11 @@ def test_a_write_does_not_wait_for_a_backup(path: Path, monkeypatch: pytest.Monk
         backup.execute("SELECT * FROM shared").fetchall()
         pool.submit(database.write, Batch([], [(SET, pack_state(a_state()))])).result(timeout=20)
         assert database.load().states == [(SET, a_state())]
+
+
+def test_a_database_is_complete_only_after_a_run_that_was_ready(tmp_path: Path) -> None:
+    for completes, expected in ((False, False), (True, True), (False, True)):
+        with StoreDatabase(tmp_path / "store.db") as database:
+            database.write(Batch([stored(1, 1, a=b"1")], [], completes))
+        with StoreDatabase(tmp_path / "store.db") as database:
+            assert database.load().is_complete == expected

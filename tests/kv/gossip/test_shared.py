@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyminuteman.kv.errors import TooManyKeys, ValueTooLarge
-from pyminuteman.kv.gossip import state_codec
+from pyminuteman.kv.errors import Refusal, TooManyKeys, ValueTooLarge
+from pyminuteman.kv.gossip import shared, state_codec
 from pyminuteman.kv.gossip.crdt import Item, State
 from pyminuteman.kv.gossip.messages import BUCKETS, SharedState
 from pyminuteman.kv.gossip.shared import CLOCK_SKEW_MAX_SECONDS, SharedTable, hash_of_key
@@ -33,7 +33,7 @@ def table(number: int = 1, **settings: Any) -> SharedTable:
 def tell(to: SharedTable, *news: SharedState | None, now: float = NOW) -> None:
     for row in news:
         if row is not None:
-            assert to.receive(row.key, row.state, now)
+            to.receive(row.key, row.state, now)
 
 
 def everything(source: SharedTable) -> list[SharedState]:
@@ -76,29 +76,59 @@ def test_tables_converge_after_an_exchange(steps: list[tuple[int, bool, bytes, b
     assert len({table.read(SET) for table in tables}) == 1
 
 
-def test_expired_tombstones_are_dropped_and_not_accepted_again() -> None:
-    one, other = table(1), table(2)
+def test_an_old_tombstone_counts_against_no_limit_and_still_removes() -> None:
+    one, other = table(1, keys_max=1), table(2)
     tell(other, one.update(SET, [AddElement(b"a")], NOW))
-    old = everything(other)
-    tell(other, one.update(SET, [Remove()], NOW))
-    assert (one.tombstones, len(one), one.values("")) == (1, 1, {})
-    tell(one, *old)
-    assert one.read(SET) is None, "an old state brings nothing back"
-    tombstone = everything(one)
+    one.update(SET, [Remove()], NOW)
     one.collect(NOW + 99)
-    assert len(one) == 1
-    one.unstored.clear()
+    assert (one.tombstones, len(one), one.values("")) == (1, 1, {})
     one.collect(NOW + 100)
-    assert (len(one), one.tombstones, one.unstored) == (0, 0, {SET})
-    tell(one, *tombstone, now=NOW + 100)
-    assert len(one) == 0
-    other.collect(NOW + 101)
-    assert one.hashes.root == other.hashes.root == table().hashes.root
-    tell(one, *tombstone, now=NOW + 50)
-    assert len(one) == 1, "somebody whose clock is behind has not forgotten it yet"
+    assert (one.tombstones, len(one)) == (0, 0)
+    assert one.hashes_without_old().root == table().hashes.root
+    assert one.rows(range(BUCKETS), without_old=True) == ()
+    one.update(FLAG, [Enable()], NOW + 100)
+    newcomer = table(3)
+    tell(newcomer, *everything(one), now=NOW + 9999)
+    assert newcomer.changed == {FLAG}
+    for informed in one, newcomer:
+        tell(informed, *everything(other), now=NOW + 9999)
+    tell(other, *everything(newcomer), now=NOW + 9999)
+    assert one.values("") == newcomer.values("") == other.values("") == {FLAG: True}
+    assert one.hashes.root == newcomer.hashes.root == other.hashes.root
+    with pytest.raises(TooManyKeys):
+        one.update(SET, [AddElement(b"b")], NOW + 9999)
 
 
-def test_a_value_that_comes_after_one_of_its_name_was_forgotten_is_a_new_one() -> None:
+def test_all_keep_the_same_old_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared, "OLD_TOMBSTONES_KEPT", 3)
+    tables = [table(1), table(2)]
+    for number in range(10):
+        for operation in Enable(), Remove():
+            tables[number % 2].update(SharedKey.flag(str(number)), [operation], NOW + number // 2)
+    for giver, taker in tables, tables[::-1]:
+        tell(taker, *everything(giver), now=NOW + 200)
+        taker.collect(NOW + 200)
+    assert [sorted(key.name for key, _ in everything(each)) for each in tables] == [["7", "8", "9"]] * 2
+    assert tables[0].hashes.root == tables[1].hashes.root
+
+
+def test_a_value_that_restarts_have_filled_is_free_again_after_its_removal() -> None:
+    key, last = SharedKey.register("r"), table(value_max_bytes=256)
+    for life in range(20):
+        last.actor = actor(1, EPOCH + life)
+        try:
+            last.update(key, [Assign(b"x")], NOW)
+        except ValueTooLarge:
+            break
+    assert life < 19
+    last.update(key, [Remove()], NOW)
+    last.collect(NOW + 100)
+    assert last.update(key, [Assign(b"x")], NOW + 100) is not None
+
+
+@pytest.mark.parametrize("kept", [0, 1])
+def test_a_value_that_comes_after_one_of_its_name_was_removed_is_a_new_one(monkeypatch: pytest.MonkeyPatch, kept: int) -> None:
+    monkeypatch.setattr(shared, "OLD_TOMBSTONES_KEPT", kept)
     one, other = table(1), table(2)
     stale = table(3)
     for element in (b"a", b"b"):
@@ -134,18 +164,30 @@ def test_an_update_beyond_a_limit_raises_and_changes_nothing() -> None:
     assert one.size(SET) < 100
 
 
-def test_remote_values_beyond_a_limit_are_rejected_and_counted() -> None:
-    one = table(keys_max=1, value_max_bytes=100)
-    big = table(2, value_max_bytes=10_000)
-    late = State({}, Context(), int(NOW + CLOCK_SKEW_MAX_SECONDS + 1))
-    assert not one.receive(FLAG, late, NOW)
-    news = big.update(SET, [AddElement(bytes(1000))], NOW)
-    assert news is not None
-    assert not one.receive(SET, news.state, NOW)
-    tell(one, big.update(FLAG, [Enable()], NOW))
-    assert not one.receive(SharedKey.flag("more"), big.state(FLAG) or State(), NOW)
-    assert one.refused == 3
-    assert one.state(SET) is None
+def test_concurrent_writes_merge_beyond_the_limit_and_the_value_can_only_shrink() -> None:
+    tables = [table(number, value_max_bytes=256) for number in range(20)]
+    news = [each.update(SET, [AddElement(bytes([number]) * 200)], NOW) for number, each in enumerate(tables)]
+    for each in tables:
+        tell(each, *news)
+    assert {len(each.read(SET)) for each in tables} == {20}
+    with pytest.raises(ValueTooLarge):
+        tables[0].update(SET, [AddElement(b"x")], NOW)
+    tell(tables[1], tables[0].update(SET, [RemoveElement(bytes(200))], NOW))
+    assert len(tables[1].read(SET)) == 19
+
+
+def test_remote_values_beyond_the_bounds_are_refused_with_the_reason() -> None:
+    one, big = table(keys_max=1, value_max_bytes=256), table(2, value_max_bytes=2_000_000)
+    with pytest.raises(Refusal, match="in the future"):
+        one.receive(FLAG, State({}, Context(), int(NOW + CLOCK_SKEW_MAX_SECONDS + 1)), NOW)
+    with pytest.raises(Refusal, match="would take over 1024 bytes"):
+        tell(one, big.update(SET, [AddElement(bytes(1100))], NOW))
+    with pytest.raises(Refusal, match="set:hosts would have over 1000000 bytes"):
+        tell(one, big.update(SET, [AddElement(bytes(1_000_000))], NOW))
+    tell(one, *(big.update(SharedKey.flag(name), [Enable()], NOW) for name in "abcd"))
+    with pytest.raises(Refusal, match="over 4 shared values"):
+        tell(one, big.update(FLAG, [Enable()], NOW))
+    assert (one.refused, len(one)) == (4, 4)
 
 
 def test_rows_say_what_differs() -> None:
@@ -159,7 +201,8 @@ def test_rows_say_what_differs() -> None:
     assert table().named([hash_of_key(FLAG)]) == []
 
 
-def test_changed_and_deleted_values_are_queued_for_the_disk() -> None:
+def test_changed_and_deleted_values_are_queued_for_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared, "OLD_TOMBSTONES_KEPT", 0)
     one = table()
     one.update(FLAG, [Enable()], NOW)
     ((key, packed),) = one.take_unstored()

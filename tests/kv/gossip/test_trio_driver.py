@@ -21,9 +21,11 @@ from pyminuteman.kv.errors import StoreClosed, StoreDatabaseError, StoreUnavaila
 from pyminuteman.kv.gossip.codec import encode
 from pyminuteman.kv.gossip.entries import Log
 from pyminuteman.kv.gossip.messages import Change, LogPart, Same
+from pyminuteman.kv.gossip.opening import open_store
 from pyminuteman.kv.gossip.owners import StoredLog
 from pyminuteman.kv.gossip.persistence import Batch, StoreDatabase
-from pyminuteman.kv.gossip.trio_driver import TOPIC, GossipStore, open_store, presence_of
+from pyminuteman.kv.gossip.replica import presence_of
+from pyminuteman.kv.gossip.trio_driver import TOPIC, GossipStore
 from pyminuteman.kv.operations import Add, Enable, SharedKey
 from pyminuteman.kv.store import Entry, Store, StoreLimits
 from pyminuteman.membership import EpochTaken, Membership, MemberStatus, PartitionSuspected, open_membership
@@ -353,7 +355,7 @@ async def test_a_disk_error_is_not_fatal_and_is_retried(
         await until_async(lambda: store.problem == "")
         assert caplog.text.count("the disk is full") == 1
     with StoreDatabase(tmp_path / "store.db") as database:
-        logs, states = database.load()
+        logs, states, _ = database.load()
     assert [list(log.entries) for log in logs] == [["k"]]
     assert [key for key, _ in states] == [FLAG]
 
