@@ -102,17 +102,21 @@ class DaemonClient:
 
         self._run(verbs.wait_drained(verbs.target(node, backend, vip), timeout_seconds, now, cut=cut))
 
-    def drain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
+    def drain(
+        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""
+    ) -> str | None:
         """Take a node, or a backend, out of service on all hosts, as :meth:`pyminuteman.node.Node.drain` does."""
         from pyminuteman.api import verbs  # noqa: PLC0415
 
-        self._run(verbs.mark("/v1/drain", verbs.target(node, backend, vip), reason))
+        return self._run(verbs.mark("/v1/drain", verbs.target(node, backend, vip), reason))
 
-    def undrain(self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = "") -> None:
+    def undrain(
+        self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""
+    ) -> str | None:
         """Undo a drain. Name the target as in :meth:`drain`."""
         from pyminuteman.api import verbs  # noqa: PLC0415
 
-        self._run(verbs.mark("/v1/undrain", verbs.target(node, backend, vip), reason))
+        return self._run(verbs.mark("/v1/undrain", verbs.target(node, backend, vip), reason))
 
     # Any route, as plain data
 

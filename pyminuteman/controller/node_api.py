@@ -36,27 +36,29 @@ class Reloaded:
 class NodeOperations(Protocol):
     """Operator commands. Each returns once the change is on its way to all nodes.
 
+    Drains and weights have then been saved too, or else their command returns a warning.
+
     Raises:
         NoSuchThing: The target does not exist.
         NotNow: The operation is not possible now.
     """
 
-    async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
+    async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> str | None:
         """Take a node or backend out of service, keeping its connections.
 
         A node's floating addresses move if another node can take them, which cuts the connections of outside clients.
         """
 
-    async def cut(self, target: OverrideTarget, *, by: str, reason: str) -> None:
+    async def cut(self, target: OverrideTarget, *, by: str, reason: str) -> str | None:
         """Drain a node or backend, and end the connections that it has left."""
 
-    async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
+    async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> str | None:
         """Undo a drain."""
 
-    async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> None:
+    async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> str | None:
         """Give a backend this weight (0 to 65535) in place of its source's."""
 
-    async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> None:
+    async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> str | None:
         """Use the source's weight again."""
 
     async def forget(self, node: NodeId, *, by: str) -> None:

@@ -211,7 +211,7 @@ class Node(Handle):
 
     async def drain(
         self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""
-    ) -> None:
+    ) -> str | None:
         """Take a node, or a backend, out of service on all hosts. Its open connections continue.
 
         The floating addresses of a drained node move to another node, if one can take them. That does cut the open connections
@@ -224,12 +224,18 @@ class Node(Handle):
             vip: Only behind this ``VIP``, or one such as ``tcp://198.18.0.1:80``; None for all.
             reason: Shown with the drain on all nodes.
 
+        Returns:
+            None, or a warning if a restart will lose the change, as on a single host with a full disk. So do :meth:`undrain`
+            and :meth:`set_weight`.
+
         Raises:
             NoSuchThing: There is no such node, backend or VIP.
             NotNow: The store cannot be written.
         """
-        await self._commands.drain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
+        target = await self._target(node, backend, vip)
+        warning = await self._commands.drain(target, by=await _user(), reason=checked_reason(reason))
         await self._applied()
+        return warning
 
     async def wait_drained(
         self,
@@ -265,23 +271,26 @@ class Node(Handle):
 
     async def undrain(
         self, *, node: str = "", backend: str | Backend = "", vip: str | VIP | None = None, reason: str = ""
-    ) -> None:
+    ) -> str | None:
         """Undo a drain. Name the target as in :meth:`drain`."""
-        await self._commands.undrain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
+        target = await self._target(node, backend, vip)
+        warning = await self._commands.undrain(target, by=await _user(), reason=checked_reason(reason))
         await self._applied()
+        return warning
 
     async def set_weight(
         self, backend: str | Backend, weight: int | None, *, vip: str | VIP | None = None, reason: str = ""
-    ) -> None:
+    ) -> str | None:
         """Override a backend's weight (0 to 65535) on all hosts. None restores the source's weight."""
         if weight is not None and (type(weight) is not int or not 0 <= weight <= WEIGHT_MAX):
             raise ValueError(f"weight: expected a whole number from 0 to {WEIGHT_MAX}, or None, not {weight!r}")
         target = find_backend(backend_text(backend), vip_text(vip), await self._observe())
         if weight is None:
-            await self._commands.clear_weight(target, by=await _user(), reason=checked_reason(reason))
+            warning = await self._commands.clear_weight(target, by=await _user(), reason=checked_reason(reason))
         else:
-            await self._commands.set_weight(target, weight, by=await _user(), reason=checked_reason(reason))
+            warning = await self._commands.set_weight(target, weight, by=await _user(), reason=checked_reason(reason))
         await self._applied()
+        return warning
 
     async def forget(self, node: str) -> None:
         """Forget a dead member, by name, label or id, on all nodes. What only it claimed is removed."""

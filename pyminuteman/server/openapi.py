@@ -109,7 +109,7 @@ _NAMED: Final = (
     *(Error, schema.Mark, schema.Status, schema.Source, schema.Kernel, schema.Members, schema.Member, schema.Topology),
     *(schema.Drains, schema.Drain, schema.Backends, schema.VIP, schema.Backend, schema.Refusal, schema.Statistics),
     schema.History,
-    *(schema.Events, schema.Event, schema.Config, schema.Done, schema.Reloaded, schema.Pushed),
+    *(schema.Events, schema.Event, schema.Config, schema.Done, schema.Marked, schema.Reloaded, schema.Pushed),
     *(schema.Waited, WaitRequest),
     *(WeightRequest, ConfirmRequest, ForgetRequest, Nothing),
 )
@@ -352,10 +352,12 @@ def document() -> Plain:
             "/v1/events": _events(),
             "/v1/config": _get("config", "The configuration, without secrets", "Config"),
             "/v1/openapi.json": _get("openapi", "This document", "OpenAPI"),
-            "/v1/drain": _post("drain", "Take a node or a backend out of service, on all nodes", "DrainRequest"),
-            "/v1/undrain": _post("undrain", "Undo a drain", "UndrainRequest"),
+            "/v1/drain": _post("drain", "Take a node or a backend out of service, on all nodes", "DrainRequest", "Marked"),
+            "/v1/undrain": _post("undrain", "Undo a drain", "UndrainRequest", "Marked"),
             "/v1/wait": _post("wait", "Ask whether a wait of a deploy is over", "WaitRequest", "Waited"),
-            "/v1/weight": _post("weight", "Set a backend's weight, or restore the weight from its source", "WeightRequest"),
+            "/v1/weight": _post(
+                "weight", "Set a backend's weight, or restore the weight from its source", "WeightRequest", "Marked"
+            ),
             "/v1/forget": _post("forget", "Forget a dead member and its claims, on all nodes", "ForgetRequest"),
             "/v1/reload": _reload(),
             "/v1/confirm": _post("confirm", "Apply a held-back plan", "ConfirmRequest"),

@@ -143,25 +143,25 @@ class Routes:
         async with _in_order(request, self._marking):
             change, who = await read_mark(request, await self._node.observe(), may_cut=True), await _caller(request)
         order = self._node.commands.cut if change.cut else self._node.commands.drain
-        await self._apply(order(change.target, by=who, reason=change.reason))
+        warning = await self._apply(order(change.target, by=who, reason=change.reason))
         await self._catch_up()
-        return _done(schema.Done())
+        return _done(schema.Marked(warning=warning))
 
     async def _undrain(self, request: Request) -> Response:
         async with _in_order(request, self._marking):
             change, who = await read_mark(request, await self._node.observe()), await _caller(request)
-        await self._apply(self._node.commands.undrain(change.target, by=who, reason=change.reason))
+        warning = await self._apply(self._node.commands.undrain(change.target, by=who, reason=change.reason))
         await self._catch_up()
-        return _done(schema.Done())
+        return _done(schema.Marked(warning=warning))
 
     async def _weight(self, request: Request) -> Response:
         async with _in_order(request, self._marking):
             change, who = await read_weight(request, await self._node.observe()), await _caller(request)
         if change.weight is None:
-            await self._apply(self._node.commands.clear_weight(change.target, by=who, reason=change.reason))
+            order = self._node.commands.clear_weight(change.target, by=who, reason=change.reason)
         else:
-            await self._apply(self._node.commands.set_weight(change.target, change.weight, by=who, reason=change.reason))
-        return _done(schema.Done())
+            order = self._node.commands.set_weight(change.target, change.weight, by=who, reason=change.reason)
+        return _done(schema.Marked(warning=await self._apply(order)))
 
     async def _forget(self, request: Request) -> Response:
         await self._apply(

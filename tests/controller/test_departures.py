@@ -106,10 +106,8 @@ async def test_only_a_node_that_may_return_keeps_its_shared_values(tmp_path: Pat
         await trio.sleep(5)
         if end == "forgotten":
             await forget(one, "n2")
-        kept = {"left": set(), "forgotten": {f"forgotten/{two.id}"}, "dead": {f"pushed/{two.id}/web"}}
-        assert {key.name for key in one.runner.store.shared()} == others | kept[end] | {f"drain/node/{two.id}"}
-        found = one.runner.controller.overrides
-        assert (len(found.drains), len(found.undone)) == ((1, 0) if end == "dead" else (0, 1))
+        kept = {"left": set(), "forgotten": {f"forgotten/{two.id}"}, "dead": {f"pushed/{two.id}/web", f"drain/node/{two.id}"}}
+        assert {key.name for key in one.runner.store.shared()} == others | kept[end]
 
 
 @pytest.mark.heavy

@@ -10,7 +10,7 @@ import trio
 from pyminuteman import VIP, Backend
 from pyminuteman.controller import departures
 from pyminuteman.controller.claims import absences
-from pyminuteman.controller.operators import drain_reports, leftovers, overrides
+from pyminuteman.controller.operators import drain_reports, leftovers
 from pyminuteman.membership.driver import remembered
 from pyminuteman.node.tasks import address_list
 from tests.controller.fleet import DAY, complaints, names, open_fleet
@@ -93,7 +93,6 @@ async def test_ten_times_the_churn_leaves_no_more_behind(tmp_path, monkeypatch):
     # These limits shrink like the day, so that the first turn reaches them.
     monkeypatch.setattr(absences, "EMPTY_KEPT", 4)
     monkeypatch.setattr(remembered, "EXPIRED_MAX", 4)
-    monkeypatch.setattr(overrides, "UNDONE_KEPT", 1)
     monkeypatch.setattr(leftovers, "RETIRED_KEPT", 2)
     monkeypatch.setattr(leftovers, "REPAIR_SECONDS", 2 * DAY)
     monkeypatch.setattr(drain_reports, "REPORTED_SECONDS", DAY)

@@ -17,8 +17,8 @@ from typing import Final
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.operators.drain_reports import OVERFLOW
-from pyminuteman.controller.operators.overrides import Override, pass_on, undrain
-from pyminuteman.kv.operations import Remove, SharedKey
+from pyminuteman.controller.operators.overrides import Override, drain_key
+from pyminuteman.kv.operations import Assign, Remove, SharedKey
 from pyminuteman.kv.store import Store
 
 PUSHED: Final = "pushed/"
@@ -64,8 +64,11 @@ async def remove_notes(store: Store, is_gone: Callable[[NodeId], bool]) -> None:
             await store.update(key, Remove())
 
 
-async def end_drain(store: Store, node: NodeId, *, at: float, successor: NodeId | None = None) -> None:
-    """End a node's drain. A successor inherits it, unless an operator has decided on that one since."""
-    if successor is not None:
-        await pass_on(store, node, successor)
-    await undrain(store, node, by="", reason="", at=at)
+async def remove_drain(store: Store, node: NodeId, *, successor: NodeId | None = None) -> None:
+    """Remove a node's drain or its undo record. A successor inherits it, unless an operator has decided on that one since."""
+    value = store.read(drain_key(node))
+    if not isinstance(value, bytes):
+        return
+    if successor is not None and store.read(drain_key(successor)) is None:
+        await store.update(drain_key(successor), Assign(value))
+    await store.update(drain_key(node), Remove())

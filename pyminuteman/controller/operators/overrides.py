@@ -7,8 +7,7 @@ An override by host name has the name's hash for the address, and ``named/`` bef
 The override of a container is stored at the address that was given, where 0.10.0 obeys it and can undo it. Its value names the
 container. It moves to a key below ``aside/`` if that address is needed for another override.
 
-Whatever ends an override writes an undo record in its place. A removal would be forgotten after ``tombstone_seconds``, and a
-host that was off for longer would then bring the override back. :func:`prune` keeps the newest :data:`UNDONE_KEPT` records.
+Undoing writes an undo record in its place, so that every node can report who undid it. :func:`prune` removes that later.
 
 Writes raise :class:`~pyminuteman.kv.errors.StoreError` if the store fails, and can be repeated.
 """
@@ -42,9 +41,8 @@ _NAMED: Final = "named/"
 """Overrides by host name have their own prefix, because stored ones are found there."""
 _ASIDE: Final = "aside/"
 PREFIXES: Final = (DRAIN, WEIGHT, _NAMED, _ASIDE)
-UNDONE_KEPT: Final = 1000
-_SHARE_OF_STORE: Final = 10
-"""Undo records take at most a tenth of the store's limit on shared values."""
+_UNDONE_SECONDS: Final = 3600.0
+"""How long undo records stay in the store, for nodes that see them late."""
 _NODE: Final = f"{DRAIN}node/"
 _BACKEND: Final = f"{DRAIN}backend/"
 _VERSION: Final = 1
@@ -52,7 +50,7 @@ _ON: Final = " on "
 _TEXT_MAX: Final = 500
 _VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, a VIP and a few containers
 _DECODED_KEPT: Final = 4096
-"""All overrides are read again after each change, and most of them are undo records that never change."""
+"""All overrides are read again after each change, and most of them have not changed."""
 _MAX_TIME: Final = 253_402_300_800.0  # the year 10000, which no RFC 3339 time has
 T = TypeVar("T")
 
@@ -248,21 +246,9 @@ async def clear_weight(
     await _undo(store, WEIGHT, target, Override(by, at, reason), also_unseen=also_unseen)
 
 
-async def pass_on(store: Store, node: NodeId, successor: NodeId) -> None:
-    """Give a node's drain to its successor too, unless that is drained, or an operator has undrained it."""
-    value, own = store.read(drain_key(node)), store.read(drain_key(successor))
-    if not isinstance(value, bytes) or _is_undone(value):
-        return
-    if own is None or (_is_undone(own) and not _read(own).override.author):
-        await store.update(drain_key(successor), Assign(value))
-
-
-async def prune(store: Store, undone: Mapping[str, tuple[OverrideTarget, Override]]) -> None:
-    """Remove the oldest of these undo records, if there are too many."""
-    kept = min(UNDONE_KEPT, max(1, store.limits.shared_keys_max // _SHARE_OF_STORE))
-    if len(undone) <= kept:
-        return
-    for name in sorted(undone, key=lambda name: (undone[name][1].at, name))[:-kept]:
+async def prune(store: Store, undone: Mapping[str, tuple[OverrideTarget, Override]], now: float) -> None:
+    """Remove those of these undo records that have served their time. ``now`` is in seconds of the epoch."""
+    for name in [name for name, (_, override) in undone.items() if override.at < now - _UNDONE_SECONDS]:
         key = SharedKey.register(name)
         value = store.read(key)
         if value is not None and _is_undone(value):  # it may have been drained again since

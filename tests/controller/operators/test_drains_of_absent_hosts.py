@@ -93,8 +93,7 @@ async def test_the_drain_of_a_host_that_has_left_lasts_as_long_as_its_backend(tm
         await all_have([one, three, four], {2: 0, 8: 1, 9: 1})
         one.source.push([vip(WEB, 8, 9)])
         await trio.sleep(65)
-        undone = one.runner.controller.overrides.undone
-        assert [key.name for key in one.runner.store.shared()] == list(undone), "only the drain's undo record is left"
+        assert not one.runner.store.shared()
 
 
 def test_unreadable_marks_are_ignored() -> None:

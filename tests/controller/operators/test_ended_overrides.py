@@ -7,9 +7,6 @@ import time
 import pytest
 import trio
 
-from pyminuteman.controller.events.messages import override_events
-from pyminuteman.controller.operators.overrides import Override, Overrides
-from pyminuteman.kv import StoreLimits
 from pyminuteman.membership import MembershipConfig
 from pyminuteman.vips.model import BackendKey
 from tests.controller.kernel_rig import WEB, vip
@@ -51,8 +48,11 @@ async def test_a_host_that_was_off_for_days_brings_back_only_what_still_holds(tm
         for _ in range(2):
             monkeypatch.setattr(time, "time", lambda before=time.time: before() + 90_000)  # noqa: TID251 - the store's date
             one.runner.parts.clock = lambda before=one.runner.parts.clock: before() + 90_000
+            one.runner.controller.orphans.deaths.wall_clock = one.runner.parts.clock
             await one.commands.drain(GREEN, **ANN)
             await trio.sleep(200)
+        assert not one.runner.controller.overrides.undone
+        assert not one.runner.store.metrics()["store_shared_tombstones"]
         before = undrained(one)
         back = await cluster.start_again(away)
         await trio.sleep(30)
@@ -74,18 +74,3 @@ async def test_an_undrain_ends_a_drain_that_its_node_has_not_heard_of(tmp_path):
         await all_have(nodes[:1], {9: 0})
         cluster.network.mend()
         await all_have(nodes, {9: 1}, seconds=90)
-
-
-@on_virtual_clock
-async def test_undo_records_take_a_tenth_of_the_store_at_most():
-    async with open_cluster() as cluster:
-        node = await cluster.start(limits=StoreLimits(shared_keys_max=30))
-        for port in range(1, 40):  # more than the store has room for
-            await node.commands.undrain((None, BackendKey("10.0.0.9", port)), **ANN)
-        await trio.sleep(5)
-        assert len(node.runner.store.shared("drain/")) == 3
-
-
-def test_an_old_undo_record_that_comes_back_causes_no_event():
-    old = Overrides(undone={"drain/backend/app": (GREEN, Override("ann", 5.0))})
-    assert not list(override_events(Overrides(), old, since=0.0, now=86_400.0))

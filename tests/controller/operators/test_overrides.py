@@ -85,8 +85,7 @@ async def test_undoing_an_absent_or_undone_override_does_nothing() -> None:
 
 
 @on_virtual_clock
-async def test_only_the_newest_undo_records_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overrides, "UNDONE_KEPT", 1)
+async def test_undo_records_are_removed_after_an_hour() -> None:
     targets = [(None, BackendKey("10.0.0.1", number)) for number in range(1, 4)]
     async with opened() as store:
         for at, target in enumerate(targets, 1):
@@ -95,9 +94,9 @@ async def test_only_the_newest_undo_records_are_kept(monkeypatch: pytest.MonkeyP
         undone = read_overrides(store.shared()).undone
         await overrides.drain(store, targets[0], by="ann", reason="", at=4.0)
         for _ in range(2):
-            await overrides.prune(store, undone)
+            await overrides.prune(store, undone, 3602.5)
         found = read_overrides(store.shared())
-        await overrides.prune(store, found.undone)
+        await overrides.prune(store, found.undone, 3602.5)
         assert read_overrides(store.shared()) == found
         assert list(found.undone.values()) == [(targets[2], Override("ann", 3.0))]
         assert found.backend_drains == {targets[0]: Override("ann", 4.0)}
@@ -110,10 +109,10 @@ async def test_a_successor_inherits_a_drain_unless_an_operator_has_undrained_it(
         await overrides.drain(store, NODE, by="ann", reason="", at=1.0)
         for old, new in (NODE, heir), (heir, NODE):  # the first disk is put back
             for _ in range(2):
-                await leftovers.end_drain(store, old, at=2.0, successor=new)
+                await leftovers.remove_drain(store, old, successor=new)
             assert read_overrides(store.shared()).node_drains == {new: Override("ann", 1.0)}
         await overrides.undrain(store, heir, by="bob", reason="", at=3.0, also_unseen=True)
-        await leftovers.end_drain(store, NODE, at=4.0, successor=heir)
+        await leftovers.remove_drain(store, NODE, successor=heir)
         assert read_overrides(store.shared()).node_drains == {}
 
 
