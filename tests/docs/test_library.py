@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman.kv import open_store
+from pyminuteman.membership import Keyring, load_key_file, open_membership
 from pyminuteman.testing.owned_namespaces import run_lines
 from tests.conftest import ROOT
 from tests.support.balanced_host import Server
@@ -36,9 +38,6 @@ def run(code: str) -> str:
                 program.send_signal(signal.SIGINT)
             rest, errors = program.stdout.read(), program.stderr.read()
             assert program.wait(60) == (-signal.SIGINT if is_endless else 0), errors
-            if "open_store" in code:  # its contact does not run here
-                warning, _, errors = errors.partition("\n")
-                assert "reaches no other member" in warning
             errors = re.sub(r"(?m)^(failed_open|backend_out): .*\n", "", errors)  # nor do the examples' backends
             assert errors.endswith("\nKeyboardInterrupt\n") if is_endless else errors == "", errors
         finally:
@@ -68,6 +67,10 @@ def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureReque
         if "HostSetup" in block:  # its VIP works, with a backend on this host
             assert run(block + CONNECT) == "HTTP/1.0 200 OK\n"
             subprocess.run(["ipvsadm", "-C"], check=True)
+        elif "open_store" in block:
+            keyring = Keyring(load_key_file(tmp_path / "etc/cluster.key"), cluster="minuteman")
+            with open_membership(name="web2", bind="10.0.0.6", keyring=keyring) as contact, open_store(contact):
+                outputs.append(run(block))
         elif "AsyncDaemonClient" not in block:  # tests/api/test_async_client.py runs it, where there is a daemon to ask
             outputs.append(run(block))
             if re.search(r"Scope\.networks|save_key_file", block):
