@@ -45,7 +45,8 @@ def test_store_1_keeps_entries_and_shared_values(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "store.db")) as connection:
         connection.executescript((SAMPLES / "store-1/store.sql").read_text())
     with closing(StoreDatabase(tmp_path / "store.db")) as database:
-        (log,), states = database.load()
+        (log,), states, is_complete = database.load()
+        assert is_complete, "a database of an earlier release counts as saved data"
     assert log.owner == A
     assert {key: value for key, (_, value) in log.entries.items()} == {"kept": b"one"}
     assert {key: read(key.kind, state) for key, state in states} == {

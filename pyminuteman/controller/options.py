@@ -95,7 +95,7 @@ class NamesConfig:
 
     ipv4_range: AddressRange | None = setting(IPV4_RANGE, _range(IPV4))
     """The IPv4 addresses that named VIPs get, as ``LOW-HIGH``. ``HIGH`` itself is not used. If ``ipvs.managed`` has 11.0.0.0/8
-    and not the default range, names get addresses from that network instead. None means that names get no IPv4 address."""
+    and not all of the default range, names get addresses from that network. None means that names get no IPv4 address."""
     ipv6_range: AddressRange | None = setting(IPV6_RANGE, _range(IPV6))
     """The IPv6 addresses that named VIPs get, in the same form."""
     zone: str = setting("l4lb.minuteman", host_name)

@@ -41,7 +41,12 @@ def test_a_range_that_is_set_manages_no_further_network():
 
 @pytest.mark.parametrize(
     ("managed", "wanted"),
-    [(["11.0.0.0/8"], MESOS_RANGE), (["11.0.0.0/8", "198.18.0.0/15"], IPV4_RANGE), (["10.9.0.0/16", "fd00::/8"], IPV4_RANGE)],
+    [
+        (["11.0.0.0/8"], MESOS_RANGE),
+        (["11.0.0.0/8", "198.19.0.0/24"], MESOS_RANGE),
+        (["11.0.0.0/8", "198.18.0.0/15"], IPV4_RANGE),
+        (["10.9.0.0/16", "fd00::/8"], IPV4_RANGE),
+    ],
 )
 def test_names_stay_in_the_old_network_if_only_that_is_managed(managed, wanted):
     assert config_of(ipvs={"managed": managed}).names.ipv4_range == wanted
@@ -82,3 +87,16 @@ async def test_the_move_of_a_name_is_not_held_back_but_its_loss_is():
         assert rig.kernel.weights(ServiceKey.tcp(OLD, 80)) is None
         await rig.apply(api)
         assert rig.reconciler.status.held is not None
+
+
+@on_virtual_clock
+async def test_a_source_that_was_never_read_does_not_keep_the_old_service_of_a_name():
+    web = VIP.tcp(VIPName("web", "minuteman"), 80, [Backend("10.0.0.5", 80)])
+    async with reconciling(drain_seconds=0) as rig:
+        rig.desired = DesiredTable(book=AddressBook([MESOS_RANGE]))
+        await rig.apply(web)
+        rig.reconciler._kernel._drains.clear()  # as after a restart
+        rig.desired = DesiredTable()
+        rig.desired.set_unknown([None])
+        await rig.apply(web)
+        assert rig.kernel.weights(ServiceKey.tcp(OLD, 80)) is None

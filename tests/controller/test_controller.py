@@ -89,14 +89,14 @@ def test_local_only_claims_bypass_the_store_and_may_be_wanted() -> None:
 
 def test_while_the_store_was_never_read_the_kernel_stays_as_it_is_and_only_gains() -> None:
     node = Node()
-    node.replica._is_ready = False
+    node.replica.first_sync.is_ready = False
     node.begin({SERVICE: {BackendKey(THERE, 8080): 1}})
     said = SourceSnapshot("file", SourceState.of([VIP(WEB, (on(HERE),)), VIP(API, (on(HERE),))]))
     node.say(said)
     state = node.look(said)
     assert [service.key.address for service in state.services] == ["11.0.0.2"]
     assert state.may_want(SERVICE)
-    node.replica._is_ready = True
+    node.replica.first_sync.is_ready = True
     assert {service.key.address for service in node.look(said).services} == {"11.0.0.1", "11.0.0.2"}
 
 

@@ -21,6 +21,7 @@ PAGES = [*DOCUMENTS, *sorted((ROOT / "examples").rglob("*.md")), *sorted((ROOT /
 TYPED = {
     "README.md": "packaging/pages_as_typed.py",
     "docs/cli.md": "support/pages/one_host.py",
+    "docs/store.md": "docs/test_store_guide.py",
     "docs/demo.md": "examples/test_demo.py",
     "docs/doctor.md": "support/pages/one_host.py",
     "docs/how-to/deploy-with-compose.md": "docs/test_compose.py",

@@ -161,17 +161,24 @@ async def test_a_watcher_decides_anew_when_the_tags_or_the_host_change(capsys: p
     async def becomes(holds: Callable[[], bool]) -> None:
         await until_async(holds, lambda: ipvsadm("-Sn") + capsys.readouterr().err)
 
-    put(UNUSED, "tcp://192.0.2.8:80", "tcp://10.9.0.1:22")
+    put(UNUSED, "tcp://192.0.2.8:80", "tcp://192.0.2.8:22", "tcp://10.9.0.1:22")
     command = WatchCommand(Application(), SourceSet([SourcePlace("tags:x")]), DesiredTable(), yes=True, audit_seconds=0.3)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(command.run)
-        await becomes(lambda: services() == {"192.0.2.7:80", "192.0.2.8:80"})
+        await becomes(lambda: services() == {"192.0.2.7:80", "192.0.2.8:80", "192.0.2.8:22"})
         assert " 8100 " in ipvsadm("-L", "--timeout")
         existing("192.0.2.9:443")
-        put(UNUSED, "tcp://192.0.2.8:80", "tcp://10.9.0.1:22", "tcp://192.0.2.9:443", backend="10.9.0.102:80")
-        await becomes(lambda: ipvsadm("-Sn").count("10.9.0.102") == 2)
+        put(
+            UNUSED,
+            "tcp://192.0.2.8:80",
+            "tcp://192.0.2.8:22",
+            "tcp://10.9.0.1:22",
+            "tcp://192.0.2.9:443",
+            backend="10.9.0.102:80",
+        )
+        await becomes(lambda: ipvsadm("-Sn").count("10.9.0.102") == 3)
         shell("ip address add 192.0.2.8/32 dev lan")
-        await becomes(lambda: services() == {"192.0.2.7:80", "192.0.2.9:443"})
+        await becomes(lambda: services() == {"192.0.2.7:80", "192.0.2.8:80", "192.0.2.9:443"})
         os.kill(os.getpid(), signal.SIGTERM)
     assert "-a -t 192.0.2.9:443 -r 10.9.0.101:80 -m -w 1" in ipvsadm("-Sn")
     assert capsys.readouterr().err.count("left out: tcp://10.9.0.1:22") == 1

@@ -31,7 +31,7 @@ from pyminuteman.host.options import DEVICE
 from pyminuteman.ipvs import Destination, Scope, Service, ServiceKey, Snapshot
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIPKey, VIPName
-from pyminuteman.vips.policy import Networks, forbidden_kind
+from pyminuteman.vips.policy import GUARDED_PORTS, Networks, forbidden_kind
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.table.desired import DesiredTable
 
@@ -95,6 +95,8 @@ class Ownership:
         self._desired = DesiredTable(own_addresses=own_addresses)
         """Tells which services a VIP would get, also if it has only a name."""
         self._older: frozenset[ServiceKey] = frozenset()
+        self._granted: set[ServiceKey] = set()
+        """The services that this run has last allowed to labels and tags."""
         self._has_looked = False
         self._is_first_run = False
         self._told: set[str] = set()
@@ -149,8 +151,8 @@ class Ownership:
                 break
             refused |= reasons
         self._is_first_run = False
+        self._granted = keys = {service.key for resolution in wanted.values() for service, _ in resolution.services}
         if not self._is_dry:  # before they are created, so that a crash leaves none that looks like another program's
-            keys = {service.key for resolution in wanted.values() for service, _ in resolution.services}
             self._record.add(keys - recorded)
             self._record.strike(recorded - present - keys)
         return refused
@@ -195,6 +197,9 @@ class Ownership:
     def _why_not(self, resolution: Resolution, ours: Collection[ServiceKey], host: _Surroundings) -> str:
         for service, _ in resolution.services:
             key = service.key
+            is_served = key in self._granted and key in ours
+            if is_served and key.port not in GUARDED_PORTS:  # its address may have come to this host since, as at a failover
+                continue
             if reason := host.why_taken(key.address):
                 return reason
             if key in ours:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_network, summarize_address_range
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, collapse_addresses, ip_network, summarize_address_range
 from typing import Final, NamedTuple, Self
 
 from pyminuteman.addresses import IPV4, format_address, parse_address
@@ -90,10 +90,11 @@ DEFAULT_ZONE: Final = "l4lb.minuteman.internal"
 def default_ipv4_range(allowed: Iterable[str]) -> AddressRange:
     """The range of names if none is given, and VIPs are limited to these networks.
 
-    A user who allows Minuteman's network and not ours has chosen it. The names would otherwise not be served at all.
+    A user who allows Minuteman's network and not all of ours has chosen it. The names would otherwise not be served at all.
     """
     networks = [network for text in allowed if isinstance(network := ip_network(text, strict=False), IPv4Network)]
-    if any(network.overlaps(IPv4Network(IPV4_NETWORK)) for network in networks):
+    whole = list(collapse_addresses(networks))
+    if all(any(IPv4Network(part).subnet_of(network) for network in whole) for part in IPV4_RANGE.networks()):
         return IPV4_RANGE
     return MESOS_RANGE if any(network.overlaps(IPv4Network(MESOS_NETWORK)) for network in networks) else IPV4_RANGE
 

@@ -12,7 +12,9 @@ import trio
 from pyminuteman.controller.operators import overrides
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.kv import Assign, SharedKey
+from pyminuteman.node import waits
 from pyminuteman.views.node import drains_view
+from pyminuteman.views.places import places_of
 from pyminuteman.views.targets import find_backend, find_drained
 from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim, join
@@ -194,3 +196,22 @@ def test_a_copy_without_the_container_is_no_conflict():
     bare = named.with_backends([replace(named.backends[0], container=None)])
     for first, second in (named, bare), (bare, named):
         assert join([Claim(first, node="a"), Claim(second, node="b")]) == (named, ())
+
+
+@on_virtual_clock
+async def test_the_wait_after_a_deploy_checks_the_container_that_has_taken_the_place(monkeypatch):
+    checked = []
+
+    async def note(_runner, observation, target):
+        checked.extend(backend.container.name for _, backend in places_of(observation, target))
+
+    monkeypatch.setattr(waits, "_why_not_checked", note)
+    async with open_cluster() as cluster:
+        site = Site([await cluster.start(), await cluster.start()])
+        await site.run(container("v1", 1))
+        await site.order("drain", 1)
+        asked = waits.Waits(site.nodes[1].runner, site.nodes[1].status, site.commands)
+        for backends in [container("v1", 2), container("other", 1)], [container("v2", 1)]:
+            await site.run(*backends)
+            await asked.why_not_checked(f"{HOST}:1", "")
+        assert checked == ["v1", "v2"]

@@ -88,7 +88,7 @@ async def test_blocked_udp_is_reported(caplog):
         async with open_membership(**cluster.arguments(9)) as job, open_store(job) as store:
             with pytest.raises(NoContactAnswered, match=f"{CONTACT}.*UDP"):
                 await job.wait_joined(30)
-            assert store.problem == "no neighbour is reachable"
+            assert "no other member is reachable" in store.problem
             await job.multicast("t", b"")
     alone, lost = caplog.messages
     assert "UDP" in alone

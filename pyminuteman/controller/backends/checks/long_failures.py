@@ -7,7 +7,8 @@ A VIP fails open because its check may be wrong. A check that tells its backends
 2. A mark has a fingerprint of its check. A node that runs the same check takes the mark over, and one with another ignores it.
 3. A node that does not run the check keeps a mark until a live node publishes the failure without one.
 4. A pass ends the mark, and so does the end of the check.
-5. Backups get no mark. Nor does a check that only connects, because a backend that fails it can take no client anyway.
+5. Backups get no mark. Nor does a backend that is only down: it can take no client meanwhile, and may be the one that returns.
+   So a check of its own TCP port must get a wrong answer, and the minute starts anew if it gets none.
 6. A mark has no effect while its backend is the primary of another VIP. So the primary takes the reads if all replicas fail.
 """
 
@@ -35,6 +36,7 @@ from pyminuteman.controller.backends.evidence.shared_results import (
     parse_key,
     prefix_of,
 )
+from pyminuteman.health.results import Result
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.check_document import plain_check
 from pyminuteman.vips.choosing.choice import Trouble
@@ -98,7 +100,9 @@ class LongFailures:
         """Take the marks that the last run has left."""
         self._of_last_run, self._of_last_run_until = dict(entries), now + _CLAIM_SECONDS
 
-    def deciding(self, decision: Decision, nodes: Nodes, now: float) -> Pieces[frozenset[Pair]]:
+    def deciding(
+        self, decision: Decision, nodes: Nodes, failure_of: Callable[[Pair], Result | None], now: float
+    ) -> Pieces[frozenset[Pair]]:
         """Return the backends that are no last resort, given the checks and the grades of a new decision."""
         claimed = self._claimed(now)
         before = self._marks | {pair: self._of_last_run[key] for key, pair in claimed.items()}
@@ -115,9 +119,11 @@ class LongFailures:
                 if mark := self._heard(pair, nodes, before.get(pair)):
                     marks[pair] = mark
                 continue
-            if _only_connects(check, pair[0]):
+            if _only_connects(check, pair):
                 continue
-            mark, count = _fingerprint(check), self._count(pair, check, now)
+            is_down = _is_at_own_port(check, pair) and failure_of(pair) in {Result.REFUSED, Result.SILENT}
+            # Another kind of failure causes no decision. So the count keeps running, and its end brings the next look.
+            mark, count = _fingerprint(check), _Count(check) if is_down else self._count(pair, check, now)
             if count.seconds >= LONG_SECONDS or mark == before.get(pair) or mark in self._said(pair, nodes):
                 marks[pair] = mark
             elif not self._table.backend(*pair).backup:
@@ -242,10 +248,17 @@ class LongFailures:
         return any(claim.node == str(node) for claim in self._table.claims_on(vip))
 
 
-def _only_connects(check: HealthCheck, vip: VIPKey) -> bool:
-    if vip.protocol is not Protocol.TCP or check.kind not in {"syn", "tcp"}:
+def _is_at_own_port(check: HealthCheck, pair: Pair) -> bool:
+    vip, backend = pair
+    if vip.protocol is not Protocol.TCP or check.kind not in {"syn", "tcp", "http", "https"}:
         return False
-    return not check.port and not check.send and check.expect is None
+    return not check.port or check.port == backend.port
+
+
+def _only_connects(check: HealthCheck, pair: Pair) -> bool:
+    if not _is_at_own_port(check, pair) or check.kind not in {"syn", "tcp"}:
+        return False
+    return not check.send and check.expect is None
 
 
 def _fingerprint(check: HealthCheck) -> bytes:

@@ -233,3 +233,14 @@ async def test_a_mark_from_a_node_that_has_nothing_to_do_with_the_vip_is_ignored
 def test_marks_give_way_to_results_in_a_full_store():
     results = {f"verdict/0{LONG_FAILURE}10.0.0.1:80": b"xx", "verdict/0/10.0.0.1:80": b"503", "verdict/0/10.0.0.2:80": b""}
     assert list(fitting(results, 2)[0]) == list(results)[1:]
+
+
+@on_virtual_clock
+async def test_a_server_that_was_only_down_gets_no_mark_until_it_answers_wrongly(hosts):
+    async with hosts(database(11, 12), seconds=0) as (fleet, one, _):
+        fleet.cluster.refusing.add(12)
+        await trio.sleep(200)
+        assert not marks(one)
+        fleet.cluster.refusing.discard(12)
+        await trio.sleep(65)
+        assert len(marks(one)) == 1
