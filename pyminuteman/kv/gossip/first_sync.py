@@ -6,8 +6,9 @@ arrived or was refused. Later writes do not count, so busy writers delay nothing
 1. It has caught up with a neighbour that is ready.
 2. It has caught up with all neighbours that answer, and none of them knows of a ready store. The cluster is then starting as a
    whole. Without saved data, it first gives the members and contacts that it has not asked some time to be heard of.
-3. It has no neighbour after ``alone_seconds``, and has saved data or no contacts.
-4. It is a node's, which must balance with what it has: it has no neighbour after ``alone_seconds``, or the data stops arriving.
+3. It has no neighbour after ``alone_seconds``, and has saved data or no contacts. If it has had one, it gives that time to
+   return, because the data itself can choke a slow link.
+4. It is a node's, which must balance with what it has. That waits for no contact, and only as long as data keeps arriving.
 
 While a ready neighbour sends the data, no other comparison begins. Each would fetch it again, which a slow link cannot afford.
 """
@@ -33,12 +34,17 @@ NO_CONTACT: Final = (
 )
 NO_STORE: Final = "no neighbour answers for its store. Every member must open the store"
 ARRIVING: Final = "the cluster's data is still arriving"
-STALLED: Final = "the cluster's data has stopped arriving. Check that the members' ports are open for TCP too"
-_UNKNOWN_HOPS: Final = 4
+STALLED: Final = (
+    "the cluster's data has stopped arriving. Check that the members' ports are open for TCP too, or wait if the link is slow"
+)
+INTERRUPTED: Final = "it has lost its neighbours before the cluster's data had arrived"
+UNKNOWN_HOPS: Final = 4
 """The distance that stands for no ready store. Distances count up to it once that store has gone."""
 _NEWS_SECONDS: Final = 2.0
 """A neighbour has answered by then if it has a store, and the membership has told of a member if that is alive."""
 _STALL_SECONDS: Final = 5.0
+_RETURN_SECONDS: Final = 30.0
+_NODES_PATIENCE_SECONDS: Final = 2.0
 _QUIET_MIN_SECONDS: Final = 0.5
 _QUIET_MAX_SECONDS: Final = 8.0
 
@@ -59,6 +65,8 @@ class _Neighbour:
     """Since when it has owed an answer."""
     is_asked: bool = False
     """Whether the answer to a Summary is due."""
+    has_our_buckets: bool = False
+    """Without them, its Rows answer a store that this member had open before."""
     hops: int | None = None
     """Its distance from a ready store; None until it has answered."""
     listing: _Listing | None = None
@@ -81,9 +89,10 @@ class FirstSync:
         self.alone_at = inf
         self._neighbours: dict[NodeId, _Neighbour] = {}
         self._first_answer_at = self._progress_at = inf
+        self._heard_at = -inf
         self._source: NodeId | None = None
         """The ready neighbour that was last asked for the data."""
-        self._has_asked = self._awaits_listing = self._has_arrivals = False
+        self._awaits_listing = self._has_arrivals = False
         self._quiet_seconds, self._quiet_until = _QUIET_MIN_SECONDS, -inf
 
     @property
@@ -91,15 +100,15 @@ class FirstSync:
         """The distance from a ready store."""
         if self.is_ready:
             return 0
-        return min(self._nearest() + 1, _UNKNOWN_HOPS)
+        return min(self._nearest() + 1, UNKNOWN_HOPS)
 
     @property
     def _meets_only_newcomers(self) -> bool:
         """Whether neighbours have answered, and none knows of a ready store."""
-        return not self.is_ready and self._first_answer_at < inf and self._nearest() >= _UNKNOWN_HOPS
+        return not self.is_ready and self._first_answer_at < inf and self._nearest() >= UNKNOWN_HOPS
 
     def _nearest(self) -> int:
-        return min((known.hops for known in self._neighbours.values() if known.hops is not None), default=_UNKNOWN_HOPS)
+        return min((known.hops for known in self._neighbours.values() if known.hops is not None), default=UNKNOWN_HOPS)
 
     def follow(self, neighbours: Iterable[NodeId]) -> None:
         if not self.is_ready:
@@ -127,13 +136,11 @@ class FirstSync:
         return now < self._quiet_until and self._source in self._neighbours
 
     def whom_to_ask(self, shuffled: Collection[NodeId], now: float) -> list[NodeId]:
-        """The neighbours that get a Summary now. Usually the first one is ready, and the others need not be troubled."""
+        """The neighbours that get a Summary now: one that is ready, and all that may have become so."""
         if self.is_fetching(now):
             return []
         ready = [node for node in shuffled if self._of(node).hops == 0]
-        others = [node for node in shuffled if self._of(node).hops != 0]
-        asked = ready[:1] + others if self._has_asked else others[:1] or ready[:1]
-        self._has_asked = True
+        asked = ready[:1] + [node for node in shuffled if self._of(node).hops != 0]
         for known in map(self._of, asked):
             known.asked_at, known.is_asked = min(known.asked_at, now), True
         return asked
@@ -142,12 +149,13 @@ class FirstSync:
         if node not in self._neighbours:
             return
         known = self._neighbours[node]
-        known.hops, known.asked_at = hops, inf
+        known.hops, known.asked_at = min(hops, UNKNOWN_HOPS), inf
+        self._heard_at = now
         if self._first_answer_at == inf:
             self._first_answer_at = self._progress_at = now
 
     def take_answer(self, node: NodeId) -> bool:
-        """Whether this neighbour's Buckets answer our Summary. Otherwise they ask for our listing."""
+        """Whether a message of this neighbour answers our Summary. Buckets that do not are a request for our listing."""
         known = self._of(node)
         is_asked, known.is_asked = known.is_asked, False
         return is_asked
@@ -163,7 +171,12 @@ class FirstSync:
         self._source, self._has_arrivals = node, False
         self._quiet_until = now + self._quiet_seconds
 
+    def note_buckets_sent(self, node: NodeId) -> None:
+        self._of(node).has_our_buckets = True
+
     def wants_listing(self, node: NodeId, now: float) -> bool:
+        if node in self._neighbours and not self._neighbours[node].has_our_buckets:
+            return False
         return not self.is_fetching(now) or (self._awaits_listing and node == self._source)
 
     def note_listing(self, node: NodeId, logs: Iterable[Row], shared: set[bytes], now: float) -> None:
@@ -204,7 +217,7 @@ class FirstSync:
                 known.listing.logs.pop(owner, None)
 
     def _note_progress(self, node: NodeId, now: float) -> None:
-        self._progress_at = now
+        self._progress_at = self._heard_at = now
         if node == self._source:
             self._has_arrivals, self._quiet_until = True, now + self._quiet_seconds
 
@@ -219,13 +232,18 @@ class FirstSync:
             self.is_ready, self._neighbours = True, {}
 
     def _obstacle_when_alone(self, now: float) -> str:
+        if now < self.alone_at:
+            return NOT_COMPARED
+        patience = _NODES_PATIENCE_SECONDS if self._is_of_node else _RETURN_SECONDS
+        if now < self._heard_at + patience:
+            return INTERRUPTED
         if self._has_contacts and not self.has_saved and not self._is_of_node:
             return NO_CONTACT
-        return NOT_COMPARED if now < self.alone_at else ""
+        return ""
 
     def _obstacle(self, now: float) -> str:
         for known in self._neighbours.values():
-            if known.hops == _UNKNOWN_HOPS and now >= known.asked_at + _NEWS_SECONDS:  # that newcomer has closed its store
+            if known.hops == UNKNOWN_HOPS and now >= known.asked_at + _NEWS_SECONDS:  # that newcomer has closed its store
                 known.hops = None
         heard = [known for known in self._neighbours.values() if known.hops is not None]
         is_due = any(known.hops is None and now < known.asked_at + _NEWS_SECONDS for known in self._neighbours.values())
@@ -236,12 +254,14 @@ class FirstSync:
             return ""
         if len(arrived) == len(heard) and self._meets_only_newcomers:
             return NOT_COMPARED if is_due or self._awaits_strangers(now) else ""
-        if now < self._progress_at + _STALL_SECONDS:
-            return ARRIVING
-        return "" if self._is_of_node else STALLED
+        if self._is_of_node and now >= self._progress_at + _NODES_PATIENCE_SECONDS:
+            return ""
+        return ARRIVING if now < self._progress_at + _STALL_SECONDS else STALLED
 
     def _awaits_strangers(self, now: float) -> bool:
-        if self.has_saved or now >= self._first_answer_at + _NEWS_SECONDS:
+        if self.has_saved or self._is_of_node:
+            return False
+        if now >= self._first_answer_at + _NEWS_SECONDS:
             return False
         return self._has_unmet_contacts or not self._liveness.living() <= self._neighbours.keys()
 

@@ -21,7 +21,7 @@ from typing import Final, assert_never
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.errors import Refusal
-from pyminuteman.kv.gossip.first_sync import FirstSync
+from pyminuteman.kv.gossip.first_sync import UNKNOWN_HOPS, FirstSync
 from pyminuteman.kv.gossip.hashes import BucketHashes
 from pyminuteman.kv.gossip.messages import (
     Buckets,
@@ -45,6 +45,8 @@ _ANSWER_BYTES: Final = 16 * 1024 * 1024
 """Reply budget between refills. The excess is left to the next comparison."""
 _ASKED_SECONDS: Final = 2.0
 """How long to wait for a requested log before asking another neighbour."""
+_GAP_SECONDS: Final = 2.0
+"""For how long after a gap in a log further neighbours are tried."""
 _REFUSAL_SECONDS: Final = 30.0
 """Data that is still refused has been offered again by then."""
 
@@ -92,7 +94,7 @@ class Replication:
         """The members that run 0.10.0. The caller keeps it up to date."""
         self.refusal = ""
         """Why data of other members is being refused; empty if none is."""
-        self._refused_at = -inf
+        self._gap_at = self._refused_at = -inf
         self._refused_from: NodeId | None = None
         self.agreements = 0
         """How often a neighbour has turned out to have the same shared values."""
@@ -112,6 +114,7 @@ class Replication:
         return Summary(self._owners.hashes.root, self._shared_hashes(to).root, self.has_lost, self._first_sync.hops)
 
     def _buckets(self, to: NodeId) -> Buckets:
+        self._first_sync.note_buckets_sent(to)
         return Buckets(self._owners.hashes.summary, self._shared_hashes(to).summary, self.has_lost, self._first_sync.hops)
 
     def _shared_hashes(self, peer: NodeId) -> BucketHashes:
@@ -135,9 +138,7 @@ class Replication:
             case Summary():
                 return self._on_summary(message, sender, now)
             case Same():
-                self._first_sync.hear(sender, message.hops, now)
-                self._first_sync.take_answer(sender)
-                self._note_comparison(message, sender, now, is_own_equal=True, is_shared_equal=True)
+                self._on_same(message, sender, now)
                 return []
             case Buckets():
                 return self._on_buckets(message, sender, now)
@@ -156,7 +157,8 @@ class Replication:
             self.needs_repair = True
             return
         try:
-            self.needs_repair |= not self._owners.receive(part)
+            if not self._owners.receive(part):
+                self.needs_repair, self._gap_at = True, now
         except Refusal as refusal:
             self._counters["parts_refused"] += 1
             self.note_refusal(refusal, sender, now)
@@ -175,6 +177,10 @@ class Replication:
     def note_refusal(self, refusal: Refusal, sender: NodeId | None, now: float) -> None:
         self.refusal, self._refused_at, self._refused_from = str(refusal), now, sender
 
+    def _hear(self, theirs: Summary | Same | Buckets, sender: NodeId, now: float) -> None:
+        # 0.10.0 does not say whether it is ready, and may be a newcomer too.
+        self._first_sync.hear(sender, UNKNOWN_HOPS if sender in self.older else theirs.hops, now)
+
     def _note_comparison(
         self, theirs: Summary | Same | Buckets, sender: NodeId, now: float, *, is_own_equal: bool, is_shared_equal: bool
     ) -> None:
@@ -188,7 +194,7 @@ class Replication:
                 self.refusal = ""
 
     def _on_summary(self, theirs: Summary, sender: NodeId, now: float) -> list[Output]:
-        self._first_sync.hear(sender, theirs.hops, now)
+        self._hear(theirs, sender, now)
         mine = self.summary(sender)
         is_own_equal, is_shared_equal = mine.own == theirs.own, mine.shared == theirs.shared
         self._note_comparison(theirs, sender, now, is_own_equal=is_own_equal, is_shared_equal=is_shared_equal)
@@ -199,9 +205,16 @@ class Replication:
         self._counters["comparisons_differing"] += 1
         return [SendTo(sender, self._buckets(sender))]
 
+    def _on_same(self, theirs: Same, sender: NodeId, now: float) -> None:
+        self._hear(theirs, sender, now)
+        # One that we have not asked for answers a store that this member had open before.
+        if self._first_sync.take_answer(sender) or self._first_sync.is_ready:
+            self._note_comparison(theirs, sender, now, is_own_equal=True, is_shared_equal=True)
+        self.needs_repair |= now < self._gap_at + _GAP_SECONDS  # this neighbour may have missed the same write
+
     def _on_buckets(self, theirs: Buckets, sender: NodeId, now: float) -> list[Output]:
         first_sync = self._first_sync
-        first_sync.hear(sender, theirs.hops, now)
+        self._hear(theirs, sender, now)
         changes_roles = first_sync.take_answer(sender)
         own = self._owners.hashes.differing(theirs.own)
         shared = self._shared_hashes(sender).differing(theirs.shared)

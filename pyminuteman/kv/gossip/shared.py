@@ -33,6 +33,7 @@ MERGED_MAX_BYTES: Final = 1_000_000
 """The largest value that is accepted from other members. It fits into the membership's default ``payload_max_bytes``."""
 CLOCK_SKEW_MAX_SECONDS: Final = 86_400
 """Changes further ahead of our wall clock are rejected. The same as the membership's default."""
+_ROOM_MIN_BYTES: Final = 128
 _MANY_DOTS: Final = 16
 """A value with fewer dots is encoded anew for each change, which saves the memory of its encoding."""
 
@@ -226,7 +227,8 @@ class SharedTable:
         self._hashes_of_old.toggle(bucket_of(hash_of_key(key)), held.hash)
         self._bytes -= held.size
         del self._names[bisect_left(self._names, (key.name, key))]
-        if held.size > self._value_max // 2:  # its writers' many lives would leave no room for a new value of that name
+        room = self._value_max - held.size
+        if room < max(_ROOM_MIN_BYTES, self._value_max // 8):  # its writers' many lives would block that name for good
             self._forget(key)
 
     def _forget(self, key: SharedKey) -> None:

@@ -185,12 +185,14 @@ class NetworkTransport:
                 self._advertised = Endpoint(address_towards(contacts, self._family, dual=self._dual), self._advertised.port)
 
     def listens_at(self, endpoint: Endpoint) -> bool:
-        """Internal. Whether what this host sends to an endpoint arrives here."""
+        """Internal. Whether an endpoint means this transport."""
+        if endpoint.port == self.bound.port and is_loopback(endpoint.address) and not self.is_private:
+            return True  # Debian gives the host's own name the address 127.0.1.1
         if endpoint.port != self.bound.port or self.bound.address not in WILDCARDS:
             return endpoint == self.bound
         if (IPV6 if ":" in endpoint.address else IPV4) != self._family and not self._dual:
             return False
-        return is_loopback(endpoint.address) or local_addresses.is_assigned(endpoint.address)
+        return local_addresses.is_assigned(endpoint.address)
 
     @property
     def is_private(self) -> bool:

@@ -12,7 +12,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.kv import Add, AddElement, Assign, Remove, SharedKey, StoreLimits, StoreUnavailable, open_store
 from pyminuteman.kv.gossip import first_sync, replica
 from pyminuteman.kv.gossip.opening import running_store
-from pyminuteman.membership import MembershipConfig, open_membership
+from pyminuteman.membership import Key, Keyring, MembershipConfig, open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 
@@ -115,6 +115,34 @@ async def test_without_tcp_a_program_waits_and_says_why_and_a_node_goes_on():
 
 
 @on_virtual_clock
+async def test_a_member_that_loses_its_link_during_the_transfer_does_not_take_itself_for_alone():
+    async with members() as cluster:
+        (first,) = await cluster.ready(1)
+        await first.update(CONFIG, Assign(bytes(5000)))
+        cluster.block_tcp()
+        store = await cluster.store(2)
+        store._replica.first_sync.has_saved = True
+        await trio.sleep(1)
+        cluster.network.isolate(at(2))
+        await trio.sleep(20)
+        assert store.problem == first_sync.INTERRUPTED
+        await store.wait_ready(15)
+
+
+@on_virtual_clock
+async def test_a_newcomer_of_the_last_release_is_not_taken_for_ready(monkeypatch):
+    async with members() as cluster:
+        (first,) = await cluster.ready(1)
+        await first.update(CONFIG, Assign(bytes(5000)))
+        cluster.block_tcp()
+        monkeypatch.setattr(replica, "_FIRST_RELEASE_WITH_OLD_TOMBSTONES", (999,))
+        older, store = await cluster.store(2), await cluster.store(3)
+        older._replica.first_sync.is_ready = True  # it says no distance, as 0.10.0 does
+        await trio.sleep(20)
+        assert not store.is_complete
+
+
+@on_virtual_clock
 async def test_the_problem_names_neighbours_without_a_store():
     async with members() as cluster:
         await cluster.add(1)
@@ -139,11 +167,13 @@ async def test_only_the_file_of_a_run_that_was_ready_stands_in_for_the_contacts(
 
 
 @pytest.mark.trio
-async def test_a_contact_that_is_the_member_under_another_address_is_not_waited_for():
+@pytest.mark.parametrize(("bind", "contact"), [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.1.1")])  # noqa: S104 - with a key
+async def test_a_contact_that_is_the_member_under_another_address_is_not_waited_for(bind, contact):
     with trio.socket.socket() as probe:
         await probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
-    places = {"bind": f"127.0.0.1:{port}", "advertise": "127.0.0.9", "contacts": [f"127.0.0.1:{port}"]}
+    places = {"bind": f"{bind}:{port}", "advertise": "127.0.0.9", "contacts": [f"{contact}:{port}"]}
+    places["keyring"] = Keyring([Key.generate()], cluster="test")
     async with open_membership(name="a", **places) as membership, open_store(membership, alone_seconds=0) as store:
         await store.wait_ready(60)
         assert not store.problem
