@@ -9,6 +9,7 @@ arrived or was refused. Later writes do not count, so busy writers delay nothing
 3. It has no neighbour after ``alone_seconds``, and has saved data or no contacts. If it has had one, it gives that time to
    return, because the data itself can choke a slow link.
 4. It is a node's, which must balance with what it has. That waits for no contact, and only as long as data keeps arriving.
+   If it gives up, others take it for a newcomer until it is found equal to a ready store.
 
 While a ready neighbour sends the data, no other comparison begins. Each would fetch it again, which a slow link cannot afford.
 """
@@ -73,7 +74,7 @@ class _Neighbour:
 
 
 class FirstSync:
-    """The start of one replica. Once it is ready, it stays so, and the other methods do nothing.
+    """The start of one replica. Once it is ready, it stays so, and follows its neighbours no longer.
 
     Attributes:
         has_saved: Whether the replica has loaded the data of a run that was ready. The caller sets it.
@@ -83,7 +84,7 @@ class FirstSync:
     def __init__(self, me: NodeId, owners: OwnerTable, liveness: OwnerLiveness, *, is_of_node: bool) -> None:
         self._me, self._owners, self._liveness = me, owners, liveness
         self._is_of_node = is_of_node
-        self.is_ready = self.has_saved = False
+        self.is_ready = self.has_saved = self._has_given_up = False
         self._has_contacts = self._has_unmet_contacts = self._has_tried_contacts = False
         self.problem = NOT_COMPARED
         self.alone_at = inf
@@ -99,7 +100,7 @@ class FirstSync:
     def hops(self) -> int:
         """The distance from a ready store."""
         if self.is_ready:
-            return 0
+            return UNKNOWN_HOPS if self._has_given_up else 0
         return min(self._nearest() + 1, UNKNOWN_HOPS)
 
     @property
@@ -195,7 +196,9 @@ class FirstSync:
                 self._fetch_from(node, now)
             self._awaits_listing, self._quiet_until = False, now + self._quiet_seconds
 
-    def note_equal(self, node: NodeId, now: float) -> None:
+    def note_equal(self, node: NodeId, hops: int, now: float) -> None:
+        if not hops:
+            self._has_given_up = False
         self.note_listing(node, (), set(), now)
 
     def note_part(self, node: NodeId, owner: NodeId, now: float) -> None:
@@ -255,6 +258,7 @@ class FirstSync:
         if len(arrived) == len(heard) and self._meets_only_newcomers:
             return NOT_COMPARED if is_due or self._awaits_strangers(now) else ""
         if self._is_of_node and now >= self._progress_at + _NODES_PATIENCE_SECONDS:
+            self._has_given_up = True
             return ""
         return ARRIVING if now < self._progress_at + _STALL_SECONDS else STALLED
 

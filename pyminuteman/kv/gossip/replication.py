@@ -189,7 +189,7 @@ class Replication:
         self.has_lost &= theirs.has_lost
         self.agreements += 1
         if is_own_equal:
-            self._first_sync.note_equal(sender, now)
+            self._first_sync.note_equal(sender, theirs.hops, now)
             if sender == self._refused_from:
                 self.refusal = ""
 

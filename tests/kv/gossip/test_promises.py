@@ -109,6 +109,8 @@ async def test_without_tcp_a_program_waits_and_says_why_and_a_node_goes_on():
             await store.wait_ready(30)
         async with running_store(await cluster.add(3), is_of_node=True) as of_node:
             await of_node.wait_ready(8)
+            await trio.sleep(60)
+            assert not store.is_complete, "a node that has given up is no source of the cluster's data"
         del cluster.network.open_stream
         await store.wait_ready(60)
         assert store.read(CONFIG) == bytes(5000)
