@@ -20,6 +20,8 @@ from pyminuteman.vips.model import BackendKey
 REPEAT_SECONDS: Final = 1.0
 """Linux repeats an unanswered SYN after this time (TCP_TIMEOUT_INIT), and then doubles it."""
 _SYN_SECONDS: Final = (0.0, REPEAT_SECONDS, 3 * REPEAT_SECONDS, 7 * REPEAT_SECONDS)
+_DROPPING_MAX_SECONDS: Final = 8.0
+"""An overloaded server answers each host this often. One that ignores a host for 10 s cannot be told from a dead one."""
 _NEAR_SECONDS: Final = 0.001
 _TABLE_ENTRIES: Final = 8192
 _WEIGHT: Final = 3
@@ -81,6 +83,7 @@ class Machines:
         self.away_until: dict[str | BackendKey, float] = {}
         self.round_trips: dict[str, float] = {}
         self.overloaded: dict[BackendKey, float] = {}
+        self._dropped_since: dict[tuple[str, BackendKey], float] = {}
         self.full_tables: set[str] = set()
         self.loss = 0.0
         self.clock: Callable[[], float] = lambda: 0.0
@@ -150,8 +153,10 @@ class Machines:
     def _gets_through(self, client: str, server: BackendKey, at: float) -> bool:
         if at < self.away_until.get(server, -inf):
             return False
-        if self._rng.random() < self.overloaded.get(server, 0.0):
+        is_full = self._rng.random() < self.overloaded.get(server, 0.0)
+        if is_full and at < self._dropped_since.setdefault((client, server), at) + _DROPPING_MAX_SECONDS:
             return False
+        self._dropped_since.pop((client, server), None)
         if client == server.address:
             return True  # it does not cross the network
         if any(at < self.away_until.get(address, -inf) for address in (client, server.address)):
