@@ -42,7 +42,7 @@ INTERRUPTED: Final = "it has lost its neighbours before the cluster's data had a
 UNKNOWN_HOPS: Final = 4
 """The distance that stands for no ready store. Distances count up to it once that store has gone."""
 _NEWS_SECONDS: Final = 2.0
-"""A neighbour has answered by then if it has a store, and the membership has told of a member if that is alive."""
+"""A neighbour has answered by then if it has a store, and the membership has reported every live member."""
 _STALL_SECONDS: Final = 5.0
 _RETURN_SECONDS: Final = 30.0
 _NODES_PATIENCE_SECONDS: Final = 2.0
