@@ -24,12 +24,29 @@ _BRIDGE_FILTERS: Final = {4: "net.bridge.bridge-nf-call-iptables", 6: "net.bridg
 
 # The numbers and layouts of include/uapi/linux/{netlink,rtnetlink,neighbour,if_link}.h.
 _NEIGHBOUR, _LINK, _INDEX = Struct("=BxxxiHBB"), Struct("=BxHiII"), Struct("=I")
-_SET_LINK, _GET_NEIGHBOURS = 19, 30
+_GET_LINK, _SET_LINK, _GET_NEIGHBOURS = 18, 19, 30
 _NDA_DST, _NDA_LLADDR, _NDA_MASTER = 1, 2, 9
-_IFLA_PROTINFO, _IFLA_BRPORT_MODE = 12, 4
+_IFLA_MASTER, _IFLA_PROTINFO, _IFLA_BRPORT_MODE = 10, 12, 4
 _AF_BRIDGE: Final = 7
 _NUD_PERMANENT: Final = 0x80
 _DISCARD_PORT: Final = 9
+
+
+def lacks_docker_proxy() -> bool:
+    """Whether Docker runs with ``userland-proxy = false``. False if that is not known.
+
+    Only then does it let its bridge route loopback addresses (setupLoopbackAddressesRouting in libnetwork). The bridge keeps
+    that when the proxy is switched on again, but new containers then lack hairpin mode.
+    """
+    try:
+        if read_sysctl("net.ipv4.conf.docker0.route_localnet") != "1":
+            return False
+        bridge = _INDEX.pack(socket.if_nametoindex("docker0"))
+        links = [attributes(payload, _LINK.size) for payload in request(_GET_LINK, DUMP, _LINK.pack(_AF_BRIDGE, 0, 0, 0, 0))]
+    except (OSError, HostSetupError):
+        return False
+    ports = (link[_IFLA_PROTINFO] for link in links if link.get(_IFLA_MASTER) == bridge and _IFLA_PROTINFO in link)
+    return all(attributes(port, 0).get(_IFLA_BRPORT_MODE) == b"\1" for port in ports)
 
 
 def set_hairpin(containers: Collection[str]) -> frozenset[str]:

@@ -7,7 +7,7 @@ in its :class:`SourceStatus`.
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from random import Random
@@ -75,6 +75,7 @@ class SourceState:
         warnings: Internal. What is valid in a file and takes effect, but is hardly ever meant.
         known_hosts: Internal. If it is not None, the source cannot tell what runs on other hosts, whose backends then stay.
         holder_wins: Internal. Whether a rival that already has its VIP keeps it. A source forgets that at a restart.
+        seniority: Internal. Of two services that as many nodes name for a VIP, the one with the lower number gets it.
         unfinished: Internal. VIPs from a file that is still being written. A node prefers its claims from before its restart.
     """
 
@@ -87,6 +88,7 @@ class SourceState:
     warnings: tuple[SourceProblem, ...] = field(default=(), repr=False)
     known_hosts: frozenset[str] | None = field(default=None, repr=False)
     holder_wins: bool = field(default=False, repr=False, compare=False, kw_only=True)
+    seniority: Mapping[str, int] = field(default_factory=dict, repr=False, compare=False, kw_only=True)
     unfinished: frozenset[VIPKey] = field(default=frozenset(), repr=False, kw_only=True)
 
     @classmethod

@@ -55,6 +55,7 @@ class Instance:
         tags: Its ``minuteman.`` tags, without the prefix.
         is_halted: Whether it becomes a halted backend.
         local: Its own endpoint behind its host's port mapping, if any.
+        needs_docker_proxy: That of its backend.
     """
 
     where: str
@@ -65,6 +66,7 @@ class Instance:
     tags: frozenset[str]
     is_halted: bool = False
     local: str = ""
+    needs_docker_proxy: bool = False
 
 
 def assemble(
@@ -77,6 +79,7 @@ def assemble(
     hidden: Collection[str] = (),
     failing: Mapping[str, Sequence[frozenset[str]]] = MappingProxyType({}),
     framework_of: Callable[[str], str] = lambda _service: FRAMEWORK,
+    seniority: Mapping[str, int] = MappingProxyType({}),
 ) -> SourceState:
     """Build the complete state.
 
@@ -89,6 +92,7 @@ def assemble(
         hidden: Services with instances that are hidden by ACLs or unresolved.
         failing: The tags of each instance that fails, as far as they are known. They still count for its VIP's settings.
         framework_of: Gives the framework of a service's named VIPs.
+        seniority: The services with lower numbers have the first claim on a VIP that none had before.
     """
     claims = _Claims(with_agents=with_agents, hidden=hidden)
     for service in sorted(mapped):
@@ -97,7 +101,7 @@ def assemble(
     for vip in last.vips if last else ():
         before.setdefault(vip.principal, []).append(vip)
     tagged: dict[str, _ServiceTags] = {}
-    for service in sorted(catalog.keys() - mapped.keys()):
+    for service in sorted(catalog.keys() - mapped.keys(), key=lambda service: (seniority.get(service, 0), service)):
         with claims.alone(service):
             tagged[service] = _ServiceTags(
                 service,
@@ -112,7 +116,7 @@ def assemble(
         with claims.alone(service):
             tags.claim(claims)
     state = SourceState.of(claims.vips.values(), claims.problems, claims.unknown)
-    return replace(state, rivals=tuple(claims.rivals), holder_wins=True)
+    return replace(state, rivals=tuple(claims.rivals), holder_wins=True, seniority=seniority)
 
 
 _BACKUP: Final = "backup"
@@ -326,7 +330,7 @@ def _with_backends(
 ) -> VIP:
     rows: list[tuple[str, Mapping[str, object]]] = []
     taken: set[tuple[str, int]] = set()
-    halted: set[BackendKey] = set()
+    marked: dict[BackendKey, Instance] = {}  # the instances that say more than a row can
     # If an endpoint is registered twice, prefer the healthy entry: a stale entry's check fails forever.
     for instance in sorted(backends, key=lambda instance: Verdict.of(instance.weight > 0) is not Verdict.GOOD):
         if (instance.address, instance.port) in taken:
@@ -335,9 +339,9 @@ def _with_backends(
             )
             continue
         taken.add((instance.address, instance.port))
-        if instance.is_halted:
+        if instance.is_halted or instance.needs_docker_proxy:
             with suppress(InvalidVIPError):  # its row is reported
-                halted.add(Backend(instance.address, instance.port).key)
+                marked[Backend(instance.address, instance.port).key] = instance
         row: dict[str, object] = {"address": instance.address, "port": instance.port, "weight": instance.weight}
         if instance.local:
             row["local"] = instance.local
@@ -346,6 +350,12 @@ def _with_backends(
         }
         rows.append((instance.where, {**row, "agent": instance.agent} if with_agents and instance.agent else row))
     vip = parse_vip_with(document, rows, problems)
-    if not halted:
+    if not marked:
         return vip
-    return vip.with_backends(replace(backend, is_halted=backend.key in halted) for backend in vip.backends)
+    return vip.with_backends(_with_marks(backend, marked.get(backend.key)) for backend in vip.backends)
+
+
+def _with_marks(backend: Backend, instance: Instance | None) -> Backend:
+    if instance is None:
+        return backend
+    return replace(backend, is_halted=instance.is_halted, needs_docker_proxy=instance.needs_docker_proxy)

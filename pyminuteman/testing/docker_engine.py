@@ -53,6 +53,8 @@ class Dockerd:
 
     def __init__(self, directory: Path) -> None:
         self.socket = directory / "d.sock"
+        self.settings: dict[str, object] = {}
+        """Those of ``daemon.json``, for its next start."""
         self._directory = directory
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -67,7 +69,7 @@ class Dockerd:
 
     def _start(self, *command: str) -> None:
         at = self._directory
-        (at / "daemon.json").write_text("{}")  # not this machine's
+        (at / "daemon.json").write_text(json.dumps(self.settings))  # not this machine's
         places = f"--config-file {at}/daemon.json -H unix:///run/docker.sock --pidfile {at}/d.pid"
         places += f" --data-root {at}/data --exec-root {at}/exec --cgroup-parent /{at.name}"
         words = [*self.inside, *command, *_SETTINGS.split(), *places.split()]

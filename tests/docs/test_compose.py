@@ -7,8 +7,7 @@ import re
 import shutil
 import subprocess
 import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from itertools import groupby
 from pathlib import Path
 
@@ -17,6 +16,7 @@ import pytest
 from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.conftest import ROOT
+from tests.support.cgroups import cgroups
 from tests.support.documents import blocks, steps
 from tests.support.machines import Machines
 from tests.support.patience import PATIENT_DAEMONS
@@ -64,15 +64,6 @@ def compose_command() -> str:
         return "docker compose"
     fetched = ROOT / ".cache/docker-compose"
     return str(fetched) if fetched.exists() else missing("Compose 2 or later (tools/install.sh dev fetches it)")
-
-
-@contextmanager
-def cgroups() -> Iterator[None]:
-    subprocess.run(["mount", "-t", "cgroup2", "none", "/sys/fs/cgroup"], check=True)
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "/sys/fs/cgroup"], check=True)
 
 
 def add_images(engine: Dockerd, root: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 import sys
 import threading
 from collections import Counter
@@ -12,9 +13,12 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.support.nomad.real import CNI, agent_on, client_role, require_nomad, running, server_role
+from pyminuteman.testing.docker_engine import open_dockerd, why_no_dockerd
+from pyminuteman.vips.resolution import Reason
+from tests.support.cgroups import cgroups
+from tests.support.nomad.real import agent_on, as_root, client_role, require_nomad, running, server_role, sleeping_job
 from tests.support.patience import PATIENT_DAEMONS
-from tests.support.tools import missing, tool
+from tests.support.tools import needs, tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel(timeout=900)
@@ -174,21 +178,69 @@ def test_both_hosts_reach_the_only_instance_in_bridge_mode(tmp_path):
         group["Networks"][0]["Mode"] = "bridge"
         group["Networks"][0]["DynamicPorts"][0]["To"] = 8080
 
-    if not (CNI / "portmap").exists():
-        missing("the plug-ins of CNI (apt-get install containernetworking-plugins)")
     for name in ("iptables", "ip6tables"):
         (tmp_path / name).symlink_to(tool(f"{name}-legacy", "iptables"))
-    # Bridge mode needs root. What the client and CNI write on the host stays in their own mounts.
-    prepare = f"""mount -t tmpfs nomad /var/lib && mount -t cgroup2 nomad /sys/fs/cgroup
-        modprobe -a xt_comment xt_multiport xt_addrtype xt_mark xt_MASQUERADE xt_conntrack xt_nat
-        PATH={tmp_path}:$PATH exec "$@" """
+    modules = "xt_comment", "xt_multiport", "xt_addrtype", "xt_mark", "xt_MASQUERADE", "xt_conntrack", "xt_nat"
+    subprocess.run(["modprobe", "-a", *modules], check=False)
     with ExitStack() as stack:
         site = Site(tmp_path, stack, has_bridge=True)
         for client in site.clients:
-            client.prefix = "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", prepare, "sh"
+            client.prefix = as_root(tmp_path, has_cgroups=True)
         site.start()
         site.run(on_the_bridge)
         site.wait_for_deployment()
         site.wait_until_served()
         for host in HOSTS:
             assert {site.get(host, site.address_of(host, WEB)) for _ in range(5)} == {"v0"}
+
+
+def in_docker(name, address_mode):
+    job = sleeping_job(name, [])
+    (group,) = job["Job"]["TaskGroups"]
+    group["Networks"][0]["DynamicPorts"][0]["To"] = 80
+    group["RestartPolicy"] = {"Attempts": 99, "Delay": 10**9}
+    script = f"echo -n {name} >/www/index.html; exec httpd -f -p 80 -h /www"
+    service = {"Provider": "nomad", "Name": name, "PortLabel": "http", "AddressMode": address_mode}
+    group["Tasks"][0] |= {
+        "Driver": "docker",
+        "Config": {"image": "web:1", "command": "/bin/sh", "args": ["-c", script], "ports": ["http"]},
+        "Services": [service | {"Tags": [f"minuteman.vip=tcp://{name}:80"]}],
+    }
+    return job
+
+
+@needs(why_no_dockerd())
+def test_a_host_reaches_its_own_containers_or_says_why_not(tmp_path):
+    def answer(host, name):
+        addresses = site.vip(host, f"{name}.default.nomad").get("addresses")
+        return site.get(host, addresses[0]).rpartition("\n")[2] if addresses else ""
+
+    own, other = HOSTS
+    with ExitStack() as stack:
+        stack.enter_context(cgroups())
+        site = Site(tmp_path, stack)
+        engine = stack.enter_context(open_dockerd(site.cluster.netns(own)))
+        engine.docker("tag", "web", "web:1")  # Nomad would pull the tag latest
+        client = site.clients[0]
+        client.prefix = engine.inside
+        client.configure("client", **client_role(site.server.address, driver="docker")["client"])
+        client.configure("plugin", docker={"config": {"gc": {"image": False}}})
+        site.start()
+        for name, address_mode in ("mapped", "host"), ("inner", "driver"):
+            site.server.ask("POST", "jobs", in_docker(name, address_mode))
+
+        for has_proxy in (True, False, True):
+            if has_proxy != engine.settings.get("userland-proxy", True):
+                client.kill()
+                engine.remove_all()
+                engine.end()
+                engine.settings["userland-proxy"] = has_proxy
+                engine.launch()
+                client.start()
+            for host, name in (other, "mapped"), (other, "inner"), (own, "inner"):
+                site.cluster.wait_until(lambda host=host, name=name: answer(host, name) == name, f"n{host} gets {name}", 180)
+            if has_proxy:
+                until(lambda: answer(own, "mapped") == "mapped")
+            else:
+                until(lambda: Reason.NO_DOCKER_PROXY in str(site.cluster.ask(own, "/v1/status")["problems"]))
+                assert "Refused" in answer(own, "mapped")

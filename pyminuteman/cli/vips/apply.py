@@ -28,6 +28,7 @@ from pyminuteman.cli.vips.ownership import Ownership
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_effect
 from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.host.hairpin import lacks_docker_proxy
 from pyminuteman.host.masquerading import found_masquerading
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, NetlinkBackend, Scope, Snapshot
 from pyminuteman.ipvs.planning.shrinkage import shrinkage
@@ -118,6 +119,7 @@ def apply_command(
     scope = parse_scope(scope_words) if scope_words else None
     table = DesiredTable(own_addresses=addresses or outward_addresses(), book=book_for(scope_words))
     table.masquerading = found_masquerading(application.netns)
+    table.lacks_docker_proxy = lacks_docker_proxy
     saved = SavedAddresses(_SAVED_ADDRESSES)
     saved.load()
     source_set = SourceSet(factories, table.set_unknown, saved, addresses)

@@ -37,7 +37,7 @@ def refusing(states: BackendStates) -> frozenset[BackendKey]:
         if vip is None or vip not in table.vips_with(key):
             continue
         if (trouble.is_proof or trouble is Trouble.ACCUSED) and _refuses(states, vip, key):
-            found.update(possible_places(table.backend(vip, key), table.own_addresses))
+            found.update(possible_places(table.backend(vip, key), table.here))
     return frozenset(found)
 
 

@@ -27,6 +27,7 @@ from pyminuteman.controller.restart import announce_exit, announce_table_gone, c
 from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.hairpin import lacks_docker_proxy
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.masquerading import masquerading_of
 from pyminuteman.host.setup import HostSetup
@@ -190,6 +191,8 @@ async def make_loop(request: Request, host: Host, cluster: Cluster, setup: HostS
     own_addresses = partial(make.own_addresses, config, cluster.membership)
     builder = make.builder(config, own_addresses())
     builder.table.masquerading = masquerading_of(() if setup is None else setup.steps())
+    if host.double is None:
+        builder.table.lacks_docker_proxy = lacks_docker_proxy
     fake_checks = optional_parts.fake_checks(host.double, settings_name_a_check=request.names_a_check)
     if fake_checks is None:
         prober = Prober(builder.table, routes=OWN_ROUTES)

@@ -2,18 +2,20 @@
 
 Nomad may leave out a field that is empty or 0.
 
-Sources: developer.hashicorp.com/nomad/api-docs: services, allocations and events.
+Sources: developer.hashicorp.com/nomad/api-docs: services, allocations, jobs and events.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from pyminuteman.addresses import format_endpoint
 from pyminuteman.sources.tags import is_claimed, own_tags
 
 MALFORMED: Final = (ValueError, TypeError, KeyError, AttributeError, RecursionError)
+_DOCKERS_BRIDGE: Final = frozenset({"", "default", "bridge"})
+"""The values of a task's ``network_mode`` that put it on its driver's default bridge."""
 
 
 class Service(NamedTuple):
@@ -27,24 +29,74 @@ class Service(NamedTuple):
 
 
 class Registration(NamedTuple):
-    """An instance of a service. ``tags`` are its ``minuteman.`` tags, without the prefix."""
+    """An instance of a service. ``tags`` are its ``minuteman.`` tags, without the prefix, and ``label`` names its port."""
 
     allocation: str
     address: str
     port: int
     tags: frozenset[str]
+    label: str = ""
+    job: str = ""
+
+
+class Report(NamedTuple):
+    """What an allocation's client has last reported. An event has this too.
+
+    Attributes:
+        addresses: Those of its group's own network. They change at a reboot.
+        version: Its ``ModifyIndex``; 0 if Nomad does not know it.
+    """
+
+    status: str
+    node: str = ""
+    addresses: tuple[str, ...] = ()
+    version: int = 0
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether Nomad has given its client up. Its tasks may well be running. With a block ``disconnect``, it is unknown."""
+        return self.status in {"lost", "unknown"}
+
+    @property
+    def is_live(self) -> bool:
+        return self.status in {"pending", "running"}
+
+
+class Port(NamedTuple):
+    """A port that an allocation has on its host, and the port inside to which that leads."""
+
+    label: str
+    address: str
+    number: int
+    inside: int
 
 
 class Allocation(NamedTuple):
     """What a registration does not say.
 
     Attributes:
-        is_lost: Whether Nomad has given its client up. Its tasks may well be running.
-        mappings: Its own endpoint behind each mapped one of its host. None until its client has reported its network.
+        network: ``bridge`` or ``cni/NAME`` if its group has a network of its own, and otherwise empty.
+        inner: The labels of the ports that its services register at an address of their own. True means that this is on a
+            default bridge, which has the same addresses on every host.
+        published: The labels of the ports that a task's driver maps, each with that driver.
+        job_index: The ``CreateIndex`` of its job.
     """
 
-    is_lost: bool
-    mappings: Mapping[tuple[str, int], str] | None
+    report: Report
+    network: str = ""
+    ports: tuple[Port, ...] = ()
+    inner: Mapping[str, bool] = MappingProxyType({})
+    published: Mapping[str, str] = MappingProxyType({})
+    job_index: int = 0
+    namespace: str = ""
+
+
+class Frame(NamedTuple):
+    """A line of the stream of events. ``version`` is its index if it concerns a service, and otherwise 0."""
+
+    version: int
+    services: list[Service]
+    reports: dict[str, Report]
 
 
 def read_services(answer: Any) -> frozenset[Service]:
@@ -58,38 +110,104 @@ def read_services(answer: Any) -> frozenset[Service]:
 
 
 def read_registrations(answer: Any) -> tuple[Registration, ...]:
-    """A service's instances that ask for a VIP, oldest first."""
+    """A service's instances, oldest first."""
     return tuple(
-        Registration(_text(row["AllocID"]), _text(row.get("Address", "")), int(row.get("Port", 0)), own_tags(row["Tags"]))
+        Registration(
+            _text(row["AllocID"]),
+            _text(row.get("Address", "")),
+            int(row.get("Port", 0)),
+            own_tags(_rows(row.get("Tags"))),
+            # An id ends with the service's name and the label (MakeAllocServiceID in client/serviceregistration/id.go).
+            _text(row["ID"]).rpartition(f"-{row.get('ServiceName')}-")[2],
+            _text(row.get("JobID", "")),
+        )
         for row in sorted(_rows(answer), key=lambda row: (row["CreateIndex"], row["ID"]))
-        if is_claimed(_rows(row.get("Tags")))
     )
 
 
 def read_allocation(answer: Any) -> Allocation:
-    """``unknown`` is the status behind a silent client if the job has a block ``disconnect``."""
-    return Allocation(answer["ClientStatus"] in {"lost", "unknown"}, _mappings(answer))
+    """An allocation, with what its job says of its ports."""
+    shared, job = answer["AllocatedResources"]["Shared"], answer.get("Job") or {}
+    modes = (_text(network.get("Mode", "")) for network in _rows(shared.get("Networks")))
+    network = next((mode for mode in modes if mode.startswith(("bridge", "cni/"))), "")
+    group: Any = next((group for group in _rows(job.get("TaskGroups")) if group["Name"] == answer["TaskGroup"]), {})
+    return Allocation(
+        _report(answer),
+        network,
+        tuple(map(_port, _rows(shared.get("Ports")))),
+        dict(_inner(group, network)),
+        {} if network else dict(_published(group)),
+        int(job.get("CreateIndex", 0)),
+        _text(answer.get("Namespace", "")),
+    )
 
 
-def _mappings(allocation: Any) -> dict[tuple[str, int], str] | None:
-    shared = allocation["AllocatedResources"]["Shared"]
-    if not any(network.get("Mode", "").startswith(("bridge", "cni/")) for network in _rows(shared.get("Networks"))):
-        return {}
+def _report(allocation: Any) -> Report:
     network = allocation.get("NetworkStatus") or {}
-    if not network.get("Address") and allocation["ClientStatus"] == "pending":
-        return None
-    mappings = {}
-    for port in _rows(shared.get("Ports")):
-        own_port = port["To"] if port.get("To", 0) > 0 else port["Value"]  # -1 means the host's port too
-        if address := network.get("AddressIPv6" if ":" in port["HostIP"] else "Address"):
-            mappings[port["HostIP"], port["Value"]] = format_endpoint(address, own_port)
-    return mappings
+    addresses = tuple(_text(network[field]) for field in ("Address", "AddressIPv6") if network.get(field))
+    node, version = _text(allocation.get("NodeID", "")), int(allocation.get("ModifyIndex", 0))
+    return Report(_text(allocation["ClientStatus"]), node, addresses, version)
 
 
-def read_events(frame: Any) -> tuple[int, list[Service]]:
-    """The index of a line of the stream, and the services that it concerns. A heartbeat has index 0."""
-    changed = (event["Payload"]["Service"] for event in _rows(frame.get("Events")))
-    return int(frame.get("Index", 0)), [Service(_text(row["Namespace"]), _text(row["ServiceName"])) for row in changed]
+def _port(port: Any) -> Port:
+    number, to = int(port.get("Value", 0)), int(port.get("To", 0))
+    return Port(_text(port.get("Label", "")), _text(port.get("HostIP", "")), number, to if to > 0 else number)  # -1 is the host's too
+
+
+def _inner(group: Any, network: str) -> Iterator[tuple[str, bool]]:
+    """This follows GetAddress in client/serviceregistration/address.go, and detectIP in drivers/docker/driver.go."""
+    for owner in group, *_rows(group.get("Tasks")):
+        drivers_network = _config(owner).get("network_mode", "")
+        is_on_bridge = network == "bridge" if network else drivers_network in _DOCKERS_BRIDGE
+        is_automatic = not network and drivers_network not in {*_DOCKERS_BRIDGE, "host"}
+        for block in _rows(owner.get("Services")):
+            mode = block.get("AddressMode") or "auto"
+            if block.get("Address") or mode == "host":
+                continue
+            if mode != "auto" or is_automatic:
+                yield _text(block.get("PortLabel", "")), is_on_bridge
+
+
+def _published(group: Any) -> Iterator[tuple[str, str]]:
+    for task in _rows(group.get("Tasks")):
+        if _config(task).get("network_mode") != "host":
+            yield from ((_text(label), _text(task["Driver"])) for label in _rows(_config(task).get("ports")))
+
+
+def _config(task: Any) -> Any:
+    """The settings of a container. Other drivers may mean anything by the same words."""
+    return (task.get("Config") or {}) if task.get("Driver") in {"docker", "podman"} else {}
+
+
+def read_versions(answer: Any) -> dict[str, int]:
+    """The version of each allocation in a list."""
+    return {_text(row["ID"]): int(row["ModifyIndex"]) for row in _rows(answer)}
+
+
+def read_job(answer: Any) -> frozenset[tuple[str, str]]:
+    """The services that a job should run, each with one of its ``minuteman.`` tags."""
+    if answer.get("Stop") or answer["Status"] == "dead":
+        return frozenset()
+    return frozenset(
+        (_text(block["Name"]), tag)
+        for group in _rows(answer["TaskGroups"])
+        if group.get("Count")
+        for owner in (group, *_rows(group.get("Tasks")))
+        for block in _rows(owner.get("Services"))
+        for tag in own_tags(_rows(block.get("Tags")))
+    )
+
+
+def read_events(frame: Any) -> Frame:
+    """A line of the stream. A heartbeat is an empty one."""
+    payloads = [event["Payload"] for event in _rows(frame.get("Events"))]
+    rows = [payload["Service"] for payload in payloads if "Service" in payload]
+    allocations = [payload["Allocation"] for payload in payloads if "Allocation" in payload]
+    return Frame(
+        int(frame.get("Index", 0)) if rows else 0,
+        [Service(_text(row["Namespace"]), _text(row["ServiceName"])) for row in rows],
+        {_text(allocation["ID"]): _report(allocation) for allocation in allocations},
+    )
 
 
 def _rows(value: object) -> list[Any]:

@@ -1,10 +1,10 @@
-"""Follows Nomad's stream of events, which says which services have changed. Without it, the source is only slower."""
+"""Follows Nomad's stream of events, which says what has changed. Without it, the source is slower."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from random import Random
 from typing import Final, NoReturn
@@ -13,11 +13,12 @@ import trio
 
 from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
-from pyminuteman.http_client import HttpClient
+from pyminuteman.http_client import HttpClient, HttpResponse
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.sources.nomad.answers import MALFORMED, Service, read_events
+from pyminuteman.sources.nomad.answers import MALFORMED, Frame, Report, Service, read_events
 
 _PATH: Final = "/v1/event/stream"
+_TOPICS: Final = ("Service", "Allocation")
 _SILENCE_SECONDS: Final = 45.0
 """Nomad sends ``{}`` at once, and then at least every 30 s (nomad/event_endpoint.go)."""
 _LAG_SECONDS: Final = 0.3
@@ -32,19 +33,26 @@ class Events:
 
     Attributes:
         is_refused: Whether the last stream has had no line. If the token lacks one namespace, it ends or hangs before that.
+        readable: A namespace that the token can read, if the source knows one.
+        is_off: Whether a stream of that namespace has had no line either, so that the token is not the cause.
         has_missed: Whether a stream has ended. The source resets it when it reads all services.
+        is_new: Whether a stream has begun. The source resets it when it catches up with the allocations.
         has_begun: Set once the first stream has a line, or has ended.
     """
 
     def __init__(self, client: HttpClient, query: Mapping[str, str]) -> None:
         self.is_refused = True
+        self.readable = "" if query["namespace"] == "*" else query["namespace"]
+        self.is_off = False
         self.has_missed = False
+        self.is_new = False
         self.has_begun = trio.Event()
         self._client = client
-        self._query = {**query, "topic": "Service"}
+        self._query = query
+        self._reports: dict[str, Report] = {}
         self._changed: dict[Service, int] = {}
         self._index = _NO_LINE
-        self._arrived = trio.Event()
+        self._arrived = trio.lowlevel.ParkingLot()
         self._stream = trio.CancelScope()
 
     async def follow(self, random: Random) -> NoReturn:
@@ -58,23 +66,50 @@ class Events:
             if not self._stream.cancelled_caught:
                 self.is_refused = not had_lines
                 self.has_begun.set()
+                self.is_off = self.is_refused and bool(self.readable) and not await self._streams(self.readable)
                 failures = 1 if had_lines else failures + 1
                 await trio.sleep(_BACKOFF.wait_seconds(failures, random))
 
+    @asynccontextmanager
+    async def _open(self, namespace: str) -> AsyncIterator[HttpResponse]:
+        query = {**self._query, "namespace": namespace, "topic": _TOPICS}
+        async with self._client.stream("GET", _PATH, query=query, timeout_seconds=_SILENCE_SECONDS) as stream:
+            yield stream
+
+    async def _streams(self, namespace: str) -> bool:
+        """Whether a stream of one namespace begins. Whatever the cause, Nomad refuses one with status 200 and no line."""
+        with trio.move_on_after(self._client.options.timeout_seconds), suppress(MinutemanError):
+            async with self._open(namespace) as stream:
+                async for _ in stream.chunks():
+                    return True
+        return False
+
     async def _read(self, first_line: trio.CancelScope) -> None:
-        async with self._client.stream("GET", _PATH, query=self._query, timeout_seconds=_SILENCE_SECONDS) as stream:
+        async with self._open(self._query["namespace"]) as stream:
             lines = LineSplitter(_LINE_MAX_BYTES)
             async for chunk in stream.chunks():
                 for line in lines.feed(chunk):
                     first_line.deadline = inf
-                    self._take(*read_events(json.loads(line)))
+                    self._take(read_events(json.loads(line)))
 
-    def _take(self, index: int, services: list[Service]) -> None:
-        self._changed |= dict.fromkeys(services, index)
-        self._index = max(self._index, index)
-        self.is_refused = False
+    def _take(self, frame: Frame) -> None:
+        self._changed |= dict.fromkeys(frame.services, frame.version)
+        self._reports |= frame.reports
+        self.is_new |= self._index == _NO_LINE
+        self._index = max(self._index, frame.version)
+        self.is_refused = self.is_off = False
         self.has_begun.set()
-        self._arrived.set()
+        self._arrived.unpark_all()
+
+    async def wait_for_reports(self) -> None:
+        """Wait for a report, or for a new stream."""
+        while not self._reports and not self.is_new:
+            await self._arrived.park()
+
+    def take_reports(self) -> dict[str, Report]:
+        """The latest report of each allocation that has changed since the last call."""
+        reports, self._reports = self._reports, {}
+        return reports
 
     def reopen(self) -> None:
         self._stream.cancel()
@@ -83,8 +118,7 @@ class Events:
         """Whether the events up to an index have arrived, or do so in a moment."""
         with trio.move_on_after(0 if self.is_refused else _LAG_SECONDS):
             while self._index < index:
-                self._arrived = trio.Event()
-                await self._arrived.wait()
+                await self._arrived.park()
         return self._index >= index
 
     def take_changed(self, before: int, index: int) -> set[Service]:

@@ -5,19 +5,20 @@
    If it was its VIP's last and its service has others, it first stays in use for a moment: a canary may be about to follow it.
 2. The instances of a lost client may still work. They stay while their VIP has no others, for at most five minutes.
 3. Nomad does not list a service without instances. Its VIPs stay for those five minutes too, so that no rival takes them.
-4. IPVS bypasses its own host's port mappings, so an instance on a bridge waits until its address there is known.
+4. Another service of the namespace gets a VIP at once if the job that had it is gone, or no longer asks for it.
 5. A namespace is the principal, and the framework ``NAMESPACE.nomad``. No namespace has a dot, so no job can spell another's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from math import inf
 from typing import Final, NamedTuple
 
-from pyminuteman.sources.base import SourceError, SourceState
+from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
+from pyminuteman.sources.nomad.allocations import Allocations, Endpoint
 from pyminuteman.sources.nomad.answers import Allocation, Registration, Service
 from pyminuteman.sources.tagged_services import Instance, assemble
 from pyminuteman.sources.tags import claimed_key, is_claim
@@ -33,71 +34,84 @@ _MANY_HALTED_SECONDS: Final = 30.0
 Reading = Mapping[Service, Sequence[Registration]]
 
 
+class Job(NamedTuple):
+    """The key of a job."""
+
+    namespace: str
+    name: str
+
+
 class _Place(NamedTuple):
-    """A backend of one VIP. ``claim`` is the tag that names the VIP."""
+    """A backend of one VIP, as it is registered. ``claim`` is the tag that names the VIP."""
 
     service: Service
     claim: str
+    allocation: str
     address: str
     port: int
 
 
 @dataclass(slots=True)
 class _Gone:
-    instance: Instance
+    row: Registration
     """With the claim of its place, and no other."""
     is_stopped: bool
     since: float
     halted_at: float = inf
+    is_wanted: bool = False
+    """Whether its job still asks for the VIP. That is found out only if another service waits for it."""
 
 
 class Services:
-    """``due`` is the time at which :meth:`state` next changes."""
+    """``due`` is the time at which :meth:`state` next changes by itself."""
 
     def __init__(self) -> None:
         self.registrations: dict[Service, Sequence[Registration]] = {}
+        """The instances that ask for a VIP."""
+        self.allocations = Allocations()
         self.due = inf
-        self._allocations: dict[str, Allocation] = {}
-        """Those whose network is known."""
-        self._starting: set[str] = set()
+        self._changes_seen = 0
         self._gone: dict[_Place, _Gone] = {}
+        self._inhabited: set[Service] = set()
+        """The services that had any instance when they were last read. A canary's tags need not ask for a VIP."""
         self._assembled = SourceState()
         """Its principals are still services."""
         self._state = SourceState()
 
     def starting(self) -> set[Service]:
         """The services with an instance that waits for its address."""
-        return {
-            service for service, rows in self.registrations.items() if any(row.allocation in self._starting for row in rows)
-        }
+        is_starting = self.allocations.is_starting
+        return {service for service, rows in self.registrations.items() if any(is_starting(row.allocation) for row in rows)}
 
     def to_ask(self, reading: Reading) -> dict[str, Service]:
         """The allocations that :meth:`update` needs, each with one of its services."""
+        reading = _claiming(reading)
         asked = {row.allocation: place.service for place, row in self._vanished(reading)}
         for service, rows in reading.items():
-            asked |= {row.allocation: service for row in rows if row.allocation not in self._allocations}
+            before = set(self.registrations.get(service, ()))  # an update in place may have changed the job
+            for row in rows:
+                is_known = row in before and row.allocation in self.allocations.known
+                if not is_known or self.allocations.is_starting(row.allocation):
+                    asked[row.allocation] = service
         return asked
 
     def update(self, reading: Reading, allocations: Mapping[str, Allocation], now: float) -> None:
         """Take in some services. ``allocations`` has those of :meth:`to_ask` that could be read."""
-        before = self.registrations, len(self._allocations), len(self._starting)
+        before = self.registrations, self._inhabited
+        inhabited = (self._inhabited - reading.keys()) | {service for service, rows in reading.items() if rows}
+        reading = _claiming(reading)
         for place, row in self._vanished(reading):
             tags = frozenset(tag for tag in row.tags if tag == place.claim or not is_claim(tag))
-            is_stopped = row.allocation in allocations and not allocations[row.allocation].is_lost
-            gone = self._gone[place] = _Gone(replace(self._instance(place.service, row), tags=tags), is_stopped, now)
-            if row.allocation in self._starting:  # it has never been a backend, and must not become one now
+            is_stopped = row.allocation in allocations and not allocations[row.allocation].report.is_lost
+            gone = self._gone[place] = _Gone(row._replace(tags=tags), is_stopped, now)
+            if self.allocations.is_starting(row.allocation):  # it has never been a backend, and must not become one now
                 gone.is_stopped, gone.halted_at = True, now
-        for name, allocation in allocations.items():
-            if allocation.mappings is None:
-                self._starting.add(name)
-            else:
-                self._starting.discard(name)
-                self._allocations.setdefault(name, allocation)
         self.registrations = {service: rows for service, rows in {**self.registrations, **reading}.items() if rows}
+        self._inhabited = inhabited & (self.registrations.keys() | {place.service for place in self._gone})
+        self.allocations.read(allocations)
         running = {row.allocation for rows in self.registrations.values() for row in rows}
-        self._allocations = {name: allocation for name, allocation in self._allocations.items() if name in running}
-        self._starting &= running
-        if before != (self.registrations, len(self._allocations), len(self._starting)):
+        self.allocations.keep_only(running | {place.allocation for place in self._gone})
+        if before != (self.registrations, self._inhabited):
             self.due = now
 
     def _vanished(self, reading: Reading) -> Iterator[tuple[_Place, Registration]]:
@@ -107,47 +121,84 @@ class Services:
                 if place not in present:
                     yield place, row
 
-    def _instance(self, service: Service, row: Registration) -> Instance:
-        allocation = self._allocations.get(row.allocation)
-        mappings = {} if allocation is None else allocation.mappings or {}
-        where = f"service {service} in allocation {row.allocation[:8]}"
-        return Instance(where, row.address, row.port, 1, "", row.tags, local=mappings.get((row.address, row.port), ""))
+    def challenged(self) -> set[Job]:
+        """The jobs without an instance for a VIP that another service of their namespace asks for."""
+        if not self._gone:
+            return set()
+        claimants: dict[tuple[str, str], set[Service]] = {}
+        for service, rows in self.registrations.items():
+            for tag in {tag for row in rows for tag in row.tags}:
+                claimants.setdefault((service.namespace, tag), set()).add(service)
+        return {
+            Job(place.service.namespace, gone.row.job)
+            for place, gone in self._gone.items()
+            if claimants.get((place.service.namespace, place.claim), set()) - {place.service}
+        }
+
+    def update_jobs(self, jobs: Mapping[Job, Container[tuple[str, str]]], now: float) -> None:
+        """Take in the jobs of :meth:`challenged`, each with the services and tags that it should run."""
+        for place, gone in self._gone.items():
+            is_wanted = (place.service.name, place.claim) in jobs.get(Job(place.service.namespace, gone.row.job), ())
+            if is_wanted != gone.is_wanted:
+                gone.is_wanted, self.due = is_wanted, now
 
     def state(self, now: float) -> SourceState:
-        if now < self.due:
+        if now < self.due and self._changes_seen == self.allocations.changes:
             return self._state
+        self._changes_seen = self.allocations.changes
+        ambiguous = self.allocations.ambiguous(row for rows in self.registrations.values() for row in rows)
         tags: dict[str, set[str]] = {}
         instances: dict[str, list[Instance]] = {}
-        working: set[_Place] = set()
+        working: dict[_Place, Endpoint] = {}
+        refused: list[SourceProblem] = []
         for service, rows in self.registrations.items():
-            started = [row for row in rows if row.allocation not in self._starting]
             tags[str(service)] = {tag for row in rows for tag in row.tags}
-            instances[str(service)] = [self._instance(service, row) for row in started]
-            working.update(_places(service, started))
-        for place, listed in self._still_kept(working, now):
-            tags.setdefault(str(place.service), set()).update(self._gone[place].instance.tags)
+            for row in (row for row in rows if not self.allocations.is_starting(row.allocation)):
+                endpoint = self.allocations.locate(row, ambiguous)
+                if isinstance(endpoint, str):
+                    refused.append(SourceProblem(_where(service, row), endpoint))
+                    continue
+                instances.setdefault(str(service), []).append(_instance(service, row, endpoint))
+                working |= dict.fromkeys(_places(service, [row]), endpoint)
+        for place, listed in self._still_kept(working, ambiguous, now):
+            tags.setdefault(str(place.service), set()).update(self._gone[place].row.tags)
             if listed is not None:
                 instances.setdefault(str(place.service), []).append(listed)
         catalog = {service: [f"minuteman.{tag}" for tag in own] for service, own in tags.items()}
-        state = assemble({}, catalog, instances, with_agents=False, last=self._assembled, framework_of=_framework)
-        self._assembled = state
-        self._state = replace(state, vips=_of_namespaces(state.vips), rivals=_of_namespaces(state.rivals))
+        state = self._assembled = assemble(
+            {}, catalog, instances, with_agents=False, last=self._assembled, framework_of=_framework, seniority=self._ages()
+        )
+        problems = tuple(sorted((*state.problems, *refused)))
+        self._state = replace(state, vips=_of_namespaces(state.vips), rivals=_of_namespaces(state.rivals), problems=problems)
         return self._state
 
-    def _still_kept(self, working: set[_Place], now: float) -> list[tuple[_Place, Instance | None]]:
-        """Forget what has gone for good. Return the rest, each with its instance if that is still listed."""
+    def _ages(self) -> dict[str, int]:
+        """For each service, when its oldest job was created."""
+        known = self.allocations.known
+        return {
+            str(service): min((known[row.allocation].job_index for row in rows if row.allocation in known), default=0)
+            for service, rows in self.registrations.items()
+        }
+
+    def _still_kept(
+        self, working: Mapping[_Place, Endpoint], ambiguous: Container[str], now: float
+    ) -> list[tuple[_Place, Instance | None]]:
+        """Forget the places whose time is over. Return the others, each with its instance if that is still listed."""
+        taken = {(place.service, place.claim, endpoint.address, endpoint.port) for place, endpoint in working.items()}
         served = {(place.service, place.claim) for place in working}
         in_namespace = {(service.namespace, claim) for service, claim in served}
         stopping = sum(gone.is_stopped and now < gone.since + _MANY_HALTED_SECONDS for gone in self._gone.values())
         halted_seconds = _MANY_HALTED_SECONDS if stopping > max(1, len(working)) else _HALTED_SECONDS
         kept: list[tuple[_Place, Instance | None]] = []
         self.due = inf
-        for place, gone in list(self._gone.items()):
-            has_successor = (place.service.namespace, place.claim) in in_namespace
-            has_moved = has_successor and (place.service, place.claim) not in served  # as when a service is renamed
-            may_get_successor = not has_successor and place.service in self.registrations
-            listed: Instance | None = gone.instance
-            if place in working or has_moved:
+        for place, gone in reversed(list(self._gone.items())):  # of two at one endpoint, the later counts
+            has_successor = (place.service, place.claim) in served
+            has_moved = not has_successor and not gone.is_wanted and (place.service.namespace, place.claim) in in_namespace
+            may_get_successor = not has_successor and place.service in self._inhabited
+            endpoint = self.allocations.locate(gone.row, ambiguous)
+            listed = None if isinstance(endpoint, str) else _instance(place.service, gone.row, endpoint)
+            at = place.service, place.claim, *((place.address, place.port) if listed is None else (listed.address, listed.port))
+            if at in taken or has_moved:
                 until = now
             elif not gone.is_stopped:
                 until = now if has_successor else gone.since + KEPT_SECONDS
@@ -156,20 +207,35 @@ class Services:
             else:
                 gone.halted_at = min(gone.halted_at, now)
                 until = gone.halted_at + halted_seconds
-                # Without its settings, which must not count against those of its successors.
-                listed = replace(gone.instance, weight=0, is_halted=True, tags=frozenset({place.claim}))
                 if until <= now and not has_successor:
                     listed, until = None, gone.since + KEPT_SECONDS
+                elif listed is not None:  # without its settings, which must not count against those of its successors
+                    listed = replace(listed, weight=0, is_halted=True, tags=frozenset({place.claim}))
             if now < until:
+                taken.add(at)
                 kept.append((place, listed))
                 self.due = min(self.due, until)
             else:
                 del self._gone[place]
-        return kept
+        return kept[::-1]
+
+
+def _claiming(reading: Reading) -> Reading:
+    return {service: tuple(row for row in rows if any(map(is_claim, row.tags))) for service, rows in reading.items()}
+
+
+def _where(service: Service, row: Registration) -> str:
+    return f"service {service} in allocation {row.allocation[:8]}"
+
+
+def _instance(service: Service, row: Registration, endpoint: Endpoint) -> Instance:
+    address, port, local, needs_docker_proxy = endpoint
+    return Instance(_where(service, row), address, port, 1, "", row.tags, local=local, needs_docker_proxy=needs_docker_proxy)
 
 
 def _places(service: Service, rows: Iterable[Registration]) -> dict[_Place, Registration]:
-    return {_Place(service, tag, row.address, row.port): row for row in rows for tag in row.tags if _names_a_vip(tag)}
+    claims = ((row, tag) for row in rows for tag in row.tags if _names_a_vip(tag))
+    return {_Place(service, tag, row.allocation, row.address, row.port): row for row, tag in claims}
 
 
 @lru_cache(maxsize=1 << 16)
@@ -191,4 +257,4 @@ def _framework(service: str) -> str:
 
 
 def _of_namespaces(vips: Iterable[VIP]) -> tuple[VIP, ...]:
-    return tuple(replace(vip, principal=_namespace(vip.principal)) for vip in vips)
+    return tuple(replace(vip, principal=_namespace(vip.principal), service=vip.principal) for vip in vips)

@@ -5,42 +5,34 @@
 2. Only the leader is asked. A server that has restarted replays old states, and may claim to know its leader meanwhile.
 3. A token without rights gets an empty list with index 0, and a narrow one a shorter list without a warning. So a service that
    has left the list is asked for, and stays as it was if that is refused.
-4. While Nomad cannot be read, the state does not change at all.
+4. A reboot changes the addresses of allocations, and not their registrations. The events have the new ones. Where events may
+   be missing, the list of allocations says which to read again.
+5. While Nomad cannot be read, the state does not change at all.
 
 Needs httpx2, from the extra ``sources``.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from math import inf
 from random import Random
-from typing import Any, Final, NoReturn, TypeVar
-from urllib.parse import quote
+from typing import Final, NoReturn, TypeVar
 
 import trio
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.sources.base import (
-    LatestState,
-    Source,
-    SourceError,
-    SourceProblem,
-    SourceState,
-    SourceStatus,
-    feeding,
-    parse_json,
-)
-from pyminuteman.sources.nomad import answers
-from pyminuteman.sources.nomad.answers import Allocation, Registration, Service
+from pyminuteman.sources.base import LatestState, Source, SourceError, SourceProblem, SourceState, SourceStatus, feeding
+from pyminuteman.sources.nomad.answers import Allocation, Registration, Report, Service
+from pyminuteman.sources.nomad.api import Api, reason_of
 from pyminuteman.sources.nomad.events import Events
-from pyminuteman.sources.nomad.services import Services
+from pyminuteman.sources.nomad.services import Job, Services
 from pyminuteman.sources.options import SourceSpec
 
 _T = TypeVar("_T")
@@ -55,14 +47,10 @@ _PAUSE_SECONDS: Final = 0.05
 _READERS: Final = 4
 _BATCH: Final = 32
 """A reading of all services takes so many at a time, so that a change need not wait for its end."""
-_ANSWER_MAX_BYTES: Final = 64 << 20
 _BACKOFF: Final = Backoff(1.0, 10.0)
-_NEEDS: Final = "give the source a token-file with a valid token that has read-job"
-_NO_EVENTS: Final = SourceProblem(
-    "events",
-    "Nomad refuses them, so every change makes the source read all services. "
-    "Give the token read-job in every namespace, or set the option namespace",
-)
+_WITHOUT_EVENTS: Final = "Nomad sends none, so every change makes the source read all services"
+_MORE_RIGHTS: Final = "Give the token read-job in every namespace, or set the option namespace"
+_BROKER_ON: Final = "Set enable_event_broker = true on Nomad's servers, and let any proxy pass the stream"
 
 
 class NomadSource:
@@ -90,10 +78,12 @@ class NomadSource:
             try:
                 async with open_background() as nursery:
                     nursery.start_soon(events.follow, self._random)
-                    await _Run(_Api(client, self._query, self.status), events, self._services, self.status).follow(latest)
+                    run = _Run(Api(client, self._query, self.status), events, self._services, self.status)
+                    nursery.start_soon(run.follow_allocations, latest)
+                    await run.follow(latest)
             except (HttpError, SourceError) as error:
                 self.status.counters["failures"] += 1
-                self.status.failed(trio.current_time(), _reason(error))
+                self.status.failed(trio.current_time(), reason_of(error))
             await trio.sleep(_BACKOFF.wait_seconds(self.status.failures, self._random))
 
 
@@ -102,60 +92,10 @@ def from_spec(spec: SourceSpec) -> Source:
     return NomadSource(spec.url(), spec.http(), namespace=spec.text("namespace") or "*", region=spec.text("region"))
 
 
-def _reason(error: HttpError | SourceError) -> str:
-    if isinstance(error, HttpError) and error.status == HTTPStatus.FORBIDDEN:
-        return f"{error}; {_NEEDS}"
-    return str(error)
-
-
-class _Api:
-    """Nomad's HTTP API. Every call raises HttpError or SourceError."""
-
-    def __init__(self, client: HttpClient, query: Mapping[str, str], status: SourceStatus) -> None:
-        self._client = client
-        self._query = query
-        self._status = status
-
-    async def services(self, index: int, wait_seconds: float) -> tuple[frozenset[Service], int]:
-        """Wait for an index above this one. Nomad adds up to a sixteenth to the time (api-docs, "Blocking Queries")."""
-        query = {"index": str(index), "wait": f"{wait_seconds:.3f}s"} if wait_seconds else {}
-        return await self._get("/v1/services", query, answers.read_services, wait_seconds * 17 / 16)
-
-    async def registrations(self, service: Service) -> tuple[Registration, ...]:
-        path = f"/v1/service/{quote(service.name, safe='')}"
-        return (await self._get(path, {"namespace": service.namespace}, answers.read_registrations))[0]
-
-    async def allocation(self, name: str, service: Service) -> Allocation | None:
-        """None if Nomad does not know it."""
-        path = f"/v1/allocation/{quote(name, safe='')}"
-        try:
-            return (await self._get(path, {"namespace": service.namespace}, answers.read_allocation))[0]
-        except HttpError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                raise
-        return None
-
-    async def _get(
-        self, path: str, query: Mapping[str, str], read: Callable[[Any], _T], wait_seconds: float = 0.0
-    ) -> tuple[_T, int]:
-        self._status.counters["queries"] += 1
-        timeout = wait_seconds + self._client.options.timeout_seconds
-        async with self._client.stream("GET", path, query={**self._query, **query}, timeout_seconds=timeout) as response:
-            body = await response.read(_ANSWER_MAX_BYTES)
-        answer = await parse_json(body, path)
-        try:
-            found, index = read(answer), int(response.headers["x-nomad-index"])
-        except answers.MALFORMED:
-            raise SourceError(f"the answer to {path} is not understood; is this a Nomad agent?") from None
-        if not index:
-            raise SourceError(f"Nomad shows this source no namespace; {_NEEDS}")
-        return found, index
-
-
 class _Run:
     """Follows Nomad until its first failure."""
 
-    def __init__(self, api: _Api, events: Events, services: Services, status: SourceStatus) -> None:
+    def __init__(self, api: Api, events: Events, services: Services, status: SourceStatus) -> None:
         self._api = api
         self._events = events
         self._services = services
@@ -170,6 +110,8 @@ class _Run:
         """The services that could not be read, with the reason."""
         self._incomplete: dict[Service, str] = {}
         """Those with an allocation that could not be read."""
+        self._reading = trio.Lock()
+        """An event about an allocation waits until a reading is over, which may be about to add an older version of it."""
 
     async def follow(self, latest: LatestState) -> NoReturn:
         with trio.move_on_after(_FIRST_EVENT_SECONDS):  # the first state must say whether the token is narrow
@@ -177,7 +119,10 @@ class _Run:
         while True:
             listed, index = await self._api.services(self._index, self._wait_seconds())
             self._may_have_forgotten |= index < self._index
-            await self._read(await self._stale(listed, index))
+            stale = await self._stale(listed, index)
+            async with self._reading:
+                await self._read(stale)
+                await self._read_jobs()
             self._may_have_forgotten &= bool(self._backlog)
             self._index = index
             self._status.counters["states"] += latest.put(self._state())
@@ -188,6 +133,42 @@ class _Run:
                 self._status.good(trio.current_time())
             await trio.sleep(_PAUSE_SECONDS)
 
+    async def follow_allocations(self, latest: LatestState) -> NoReturn:
+        allocations, is_behind = self._services.allocations, False
+        while True:
+            with trio.move_on_after(_RETRY_SECONDS):
+                await self._events.wait_for_reports()
+            async with self._reading:
+                changes = allocations.changes
+                if is_behind or self._events.is_new or self._events.is_refused:
+                    self._events.is_new = False
+                    is_behind = not await self._catch_up()
+                allocations.hear(self._events.take_reports())
+                if self._index and changes != allocations.changes:
+                    self._status.counters["states"] += latest.put(self._state())
+            await trio.sleep(_PAUSE_SECONDS)
+
+    async def _catch_up(self) -> bool:
+        """Read the allocations again that have changed without an event. Return whether that has worked."""
+        allocations = self._services.allocations
+        known, versions = allocations.versions(), {}
+        found: dict[str, Allocation] = {}
+
+        async def read_allocation(name: str) -> None:
+            if allocation := await self._api.allocation(name, allocations.known[name].namespace):
+                found[name] = allocation
+
+        with suppress(HttpError, SourceError):  # a proxy may not pass the list, or it may be too long
+            versions = await self._api.versions() if known else {}
+        outdated = [name for name, version in known.items() if versions.get(name) != version]
+        try:
+            await _for_each(outdated, read_allocation, _READERS - 1)  # the blocking query has a connection meanwhile
+        except (HttpError, SourceError):  # the other task reports such faults
+            return False
+        finally:
+            allocations.read(found)
+        return True
+
     def _wait_seconds(self) -> float:
         """Nothing but a change of a registration wakes the query."""
         if not self._index or self._backlog:
@@ -195,7 +176,7 @@ class _Run:
         if self._services.starting():
             return _STARTING_SECONDS
         longest = _WAIT_SECONDS
-        if self._unread or self._incomplete or self._events.is_refused:
+        if self._unread or self._incomplete or self._events.is_refused or self._services.challenged():
             longest = _RETRY_SECONDS
         return max(_PAUSE_SECONDS, min(longest, min(self._audit_at, self._services.due) - trio.current_time()))
 
@@ -204,6 +185,7 @@ class _Run:
         now, namespaces = trio.current_time(), {service.namespace for service in listed}
         has_new_namespace = not namespaces <= self._namespaces
         self._namespaces |= namespaces
+        self._events.readable = min(namespaces, default=self._events.readable)
         if not self._index:
             return set(listed | self._services.registrations.keys())
         # A stream covers the namespaces that existed at its start (validateACL in nomad/event_endpoint.go).
@@ -229,7 +211,7 @@ class _Run:
         allocations: dict[str, Allocation] = {}
         self._unread, self._incomplete = {}, {}
         # Purging a job deletes its allocations at once. But a Nomad that was restored or reinstalled has only forgotten them.
-        unknown = Allocation(is_lost=self._may_have_forgotten, mappings={})
+        unknown = Allocation(Report("lost" if self._may_have_forgotten else "complete"))
 
         async def read_service(service: Service) -> None:
             try:
@@ -237,20 +219,33 @@ class _Run:
             except (HttpError, SourceError) as error:
                 if isinstance(error, HttpError) and error.status != HTTPStatus.FORBIDDEN:
                     raise
-                self._unread[service] = _reason(error)
+                self._unread[service] = reason_of(error)
 
         async def read_allocation(name: str) -> None:
             try:
-                allocations[name] = await self._api.allocation(name, asked[name]) or unknown
+                allocations[name] = await self._api.allocation(name, asked[name].namespace) or unknown
             except (HttpError, SourceError) as error:
                 if isinstance(error, HttpError) and error.status is None:
                     raise
-                self._incomplete[asked[name]] = _reason(error)
+                self._incomplete[asked[name]] = reason_of(error)
 
         await _for_each(stale, read_service)
         asked = self._services.to_ask(reading)
         await _for_each(asked, read_allocation)
         self._services.update(reading, allocations, trio.current_time())
+
+    async def _read_jobs(self) -> None:
+        jobs: dict[Job, frozenset[tuple[str, str]]] = {}
+
+        async def read_job(job: Job) -> None:
+            try:
+                jobs[job] = await self._api.job(job.name, job.namespace) or frozenset()
+            except (HttpError, SourceError) as error:  # without an answer about it, the job counts as gone
+                if isinstance(error, HttpError) and error.status is None:
+                    raise
+
+        await _for_each(self._services.challenged(), read_job)
+        self._services.update_jobs(jobs, trio.current_time())
 
     def _state(self) -> SourceState:
         state = self._services.state(trio.current_time())
@@ -258,13 +253,18 @@ class _Run:
         for reasons, outcome in (self._unread, "it stays as it was"), (self._incomplete, "its own host may not reach it"):
             problems += [SourceProblem(f"service {service}", f"{reason}; {outcome}") for service, reason in reasons.items()]
         if self._events.is_refused:
-            problems.append(_NO_EVENTS)
+            problems.append(SourceProblem("events", f"{_WITHOUT_EVENTS}. {self._fix_for_events()}"))
         # After a restart, the VIPs of what the token cannot see must stay as well.
         is_partial = self._events.is_refused or bool(self._unread)
         return replace(state, problems=tuple(sorted(problems)), unknown=state.unknown | ({None} if is_partial else set()))
 
+    def _fix_for_events(self) -> str:
+        if self._events.is_off:
+            return f"Its event broker is off. {_BROKER_ON}"
+        return _MORE_RIGHTS if self._events.readable else f"{_MORE_RIGHTS}. {_BROKER_ON}"
 
-async def _for_each(items: Iterable[_T], read: Callable[[_T], Awaitable[None]]) -> None:
+
+async def _for_each(items: Iterable[_T], read: Callable[[_T], Awaitable[None]], readers: int = _READERS) -> None:
     """Read a few at a time, and raise the first error."""
     queue = iter(items)
     errors: list[HttpError | SourceError] = []
@@ -278,7 +278,7 @@ async def _for_each(items: Iterable[_T], read: Callable[[_T], Awaitable[None]]) 
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for _ in range(_READERS):
+        for _ in range(readers):
             nursery.start_soon(reader)
     if errors:
         raise errors[0]

@@ -67,8 +67,14 @@ class DesiredTable:
 
     def __init__(self, *, own_addresses: Iterable[str] = (), book: AddressBook | None = None) -> None:
         self.own_addresses = frozenset(own_addresses)
+        self.here = self.own_addresses
+        """Those, and the further addresses that this node lists for its host. IPVS bypasses the port mappings of all."""
         self.masquerading = Masquerading()
         """To be set before the first refresh."""
+        self.lacks_docker_proxy: Callable[[], bool] = lambda: False
+        """Likewise. It is asked at each refresh, while a backend needs that proxy."""
+        self._proxied: set[VIPKey] = set()
+        self._lacked_docker_proxy = False
         self._host_addresses: frozenset[str] = frozenset()
         self._host_ports: Mapping[ServiceKey, VIPKey] = {}
         self._drained_ports: frozenset[ServiceKey] = frozenset()
@@ -169,6 +175,7 @@ class DesiredTable:
             self._index.replace(key, before.backends, vip.backends)
             self._note_stopped(before, vip)
         self._vips[key] = vip
+        (self._proxied.add if any(backend.needs_docker_proxy for backend in vip.backends) else self._proxied.discard)(key)
         (self.routed.discard if vip.settings.forward is ForwardingMethod.MASQUERADE else self.routed.add)(key)
         self._dirty.add(key)
 
@@ -215,6 +222,7 @@ class DesiredTable:
         for agent in self.own_addresses ^ addresses:
             self._dirty |= self._hosts.vips_on(agent)
         self.own_addresses = addresses
+        self.here = addresses.union(self._near.get("", ()))
 
     def set_host_addresses(self, addresses: frozenset[str]) -> None:
         """Let each of these addresses stand for the host of the backends at it, unless their claims name one."""
@@ -236,7 +244,9 @@ class DesiredTable:
     def set_near(self, near: Mapping[str, frozenset[str]]) -> None:
         """Set :attr:`Conditions.near`."""
         if near != self._near:
+            before, self.here = self.here, self.own_addresses.union(near.get("", ()))
             self._near = near
+            self._dirty.update(*map(self._hosts.vips_on, before ^ self.here))
             self._dirty.update(key for key, vip in self._vips.items() if vip.settings.prefer)
 
     def set_time(self, now: float) -> None:
@@ -405,8 +415,13 @@ class DesiredTable:
         names = self._book.take_changed()
         for name in names:
             self._dirty.update(self._named.vips_of(name))
-        conditions = Conditions(self._reach_of, self.own_addresses, self._adjustments, self._near, self._failure_orders)
-        here = self.own_addresses.union(self._near.get("", ()))
+        if self._proxied and self.lacks_docker_proxy() != self._lacked_docker_proxy:
+            self._lacked_docker_proxy = not self._lacked_docker_proxy
+            self._dirty |= self._proxied
+        conditions = Conditions(
+            self._reach_of, self.own_addresses, self._adjustments, self._near, self._failure_orders, self._lacked_docker_proxy
+        )
+        here = self.here
         changes: dict[VIPKey, Resolution | None] = dict.fromkeys(self._gone)
         for key in self._dirty:
             before, vip = self._resolutions.get(key), self._vips[key]
@@ -414,7 +429,7 @@ class DesiredTable:
                 self._note_failures(before.vip, vip)
             resolution = resolve(vip, self._book, conditions)
             is_running = before is not None or not self._has_refreshed  # a restart repeats no slow start
-            resolution = self._slow_starts.apply(resolution, self.own_addresses, is_running=is_running)
+            resolution = self._slow_starts.apply(resolution, here, is_running=is_running)
             resolution = without_lossy_ops(resolution, self.masquerading, here)
             if ports := self._ports_of(key):
                 resolution = _with_host_ports(resolution, ports)
@@ -463,7 +478,7 @@ class DesiredTable:
             before.are_ports_cut,
         ):
             return before
-        return DesiredState(*parts, *rest, drained_ports=drained, own_addresses=self.own_addresses, are_ports_cut=are_cut)
+        return DesiredState(*parts, *rest, drained_ports=drained, own_addresses=self.here, are_ports_cut=are_cut)
 
     # VIPs that come, change and go
 
@@ -490,6 +505,7 @@ class DesiredTable:
         self._index.remove(key, self._vips.pop(key).backends)
         self._stopped.pop(key, None)
         self.routed.discard(key)
+        self._proxied.discard(key)
         self._slow_starts.forget(key)
         self._failure_orders.pop(key, None)
         self._note_conflicts(key, ())

@@ -192,3 +192,25 @@ def test_a_rival_that_holds_the_vip_keeps_it_if_the_source_says_so(holder_wins: 
     judge = DesiredStateBuilder(claims, DesiredTable(), policy)
     found = at_once(own_claims([source], claims, node=ME, judge=judge, own_addresses={HERE}, hosts={THERE}, inherited=()))
     assert [accepted.principal for accepted in found.accepted["s"]] == [winner]
+
+
+@pytest.mark.parametrize(
+    ("named", "winner"),
+    [
+        ([], "copy"),
+        ([""], "copy"),
+        (["web"], "web"),
+        (["copy"], "copy"),
+        (["web", "copy"], "web"),
+        (["web", "copy", "copy"], "copy"),
+    ],
+)
+def test_of_two_services_of_one_principal_most_claims_decide_and_then_seniority(named: list[str], winner: str) -> None:
+    policy = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
+    first, rival = (VIP(KEYS[0], ALLOWED, principal="a", service=service) for service in ("copy", "web"))
+    nodes = {NodeId(bytes([number]) * NodeId.SIZE): service for number, service in enumerate(named)}
+    claims = table(*((node, Claim(replace(first, service=service), "s", str(node))) for node, service in nodes.items()))
+    source = SourceSnapshot("s", SourceState((first,), rivals=(rival,), holder_wins=True, seniority={"web": 1, "copy": 2}))
+    judge = DesiredStateBuilder(claims, DesiredTable(), policy)
+    found = at_once(own_claims([source], claims, node=ME, judge=judge, own_addresses={HERE}, hosts={THERE}, inherited=()))
+    assert [accepted.service for accepted in found.accepted["s"]] == [winner]

@@ -25,6 +25,7 @@ OF_BACKEND = {
     "name": "web1.test",
     "container": ContainerKey("10.0.0.9", 80, "Shop_1"),
     "is_unready": True,
+    "needs_docker_proxy": True,
 }
 OF_SETTINGS = {
     "scheduler": "rr",

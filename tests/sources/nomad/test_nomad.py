@@ -17,7 +17,7 @@ from pyminuteman.testing.http_double import open_http_double
 from tests.support.nomad.double import NomadDouble
 from tests.support.nomad.real import real_nomad
 from tests.support.tools import needs
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 WEB = {"web": ["minuteman.vip=tcp://web:80"]}
 SHARED = "minuteman.vip=tcp://11.0.0.1:80"
@@ -70,6 +70,15 @@ class Reader:
     def is_quiet(self):
         until(lambda: self.states and not self.states[-1].problems and not self.status.failures, lambda: str(self.status))
 
+    def reaches(self, expected):
+        """``expected`` gives each job's backends, each with the endpoint at which its own host reaches it."""
+
+        def found():
+            vips = (vip for state in self.states[-1:] for vip in state.vips if vip.backends)
+            return {vip.key.host.label: [(str(one.key), str(one.local or "")) for one in vip.backends] for vip in vips}
+
+        until(lambda: found() == expected(), lambda: f"{found()} is {expected()}")
+
     def halted(self):
         vips = (vip for state in self.states for vip in state.vips)
         return {str(backend.key) for vip in vips for backend in vip.backends if backend.is_halted}
@@ -78,7 +87,7 @@ class Reader:
 @pytest.fixture(params=["double", pytest.param("real", marks=needs(why_no_cluster_namespaces()))])
 def nomad(request, tmp_path):
     if request.param == "real":
-        with real_nomad(tmp_path) as real:
+        with real_nomad(tmp_path, has_bridges="bridges" in request.fixturenames) as real:
             yield real
         return
     double = NomadDouble()
@@ -91,6 +100,11 @@ def nomad(request, tmp_path):
     with in_thread(serve):
         until(lambda: double.url)
         yield double
+
+
+@pytest.fixture
+def bridges():
+    """A test that names this gets two clients with bridge mode."""
 
 
 @pytest.fixture
@@ -233,3 +247,79 @@ def test_a_change_among_many_services_reads_only_its_own_and_their_stop_is_known
     assert any(map(is_cheap, range(2, 7)))  # on a busy machine, an event may come too late
     nomad.stop("many")
     until(lambda: [name for name, backends in reader.vips().items() if backends] == ["web@new.nomad"])
+
+
+def on_their_bridges(nomad, *jobs):
+    return {job: [(nomad.mapped(job), nomad.inside(job))] for job in jobs}
+
+
+@pytest.mark.usefixtures("bridges")
+def test_an_address_that_other_hosts_have_too_is_replaced_by_the_mapped_port_or_refused(nomad, read):
+    reader = read()
+    nomad.place("shop", AddressMode="alloc")
+    nomad.place("admin", host=1)
+    assert nomad.endpoints("shop") == {nomad.inside("admin")}
+    nomad.place("six", AddressMode="alloc_ipv6")
+    nomad.place("number", AddressMode="alloc", PortLabel="8080")
+    nomad.place("routed", network="cni/routed", AddressMode="alloc")
+    for host, job in enumerate(("left", "right")):
+        nomad.place(job, host, "cni/own", AddressMode="alloc")
+    expected = on_their_bridges(nomad, "shop", "admin", "six", "number", "left", "right")
+    expected["routed"] = [(nomad.inside("routed"), "")]
+    reader.reaches(lambda: expected)
+    reader.is_quiet()
+
+    nomad.place("unmapped", AddressMode="alloc", PortLabel="9090")
+    reader.says('Add port "LABEL" { to = 9090 }')
+    nomad.place("portless", PortLabel="")
+    reader.says("it has no port")
+    reader.reaches(lambda: expected)
+    used = {backend.address for state in reader.states for vip in state.vips for backend in vip.backends}
+    assert not [address for address in used if address.startswith(("172.26.", "fd00:"))]
+
+
+@pytest.mark.usefixtures("bridges")
+@pytest.mark.parametrize("has_broker", [True, False])
+def test_the_addresses_on_a_bridge_are_followed_through_a_reboot(nomad, read, has_broker):
+    if not has_broker:
+        nomad.restart_without_broker()
+    for job in ("earlier", "earliest"):
+        nomad.place(job, tags=[])
+        nomad.stop(job)
+    nomad.place("shop")
+    nomad.place("admin")
+    reader, before = read(), on_their_bridges(nomad, "shop", "admin")
+    reader.reaches(lambda: before)
+    nomad.reboot()
+    until(lambda: all(nomad.inside(job) != inside for job, [(_, inside)] in before.items()))
+    reader.reaches(lambda: on_their_bridges(nomad, "shop", "admin"))
+    if has_broker:
+        reader.is_quiet()
+    else:
+        reader.says("Its event broker is off")
+        assert "token" not in str(reader.states[-1].problems)
+
+
+def test_a_copied_job_gets_the_vip_only_when_the_job_that_has_it_is_gone(nomad, read):
+    nomad.run("web", WEB)
+    nomad.run("copy", {"copy": WEB["web"]})
+    reader = read()
+    reader.has({"web@default.nomad": nomad.endpoints("web")})
+    assert [vip.service for vip in (*reader.states[-1].vips, *reader.states[-1].rivals)] == ["default/web", "default/copy"]
+    nomad.stall("web")
+    reader.has({"web@default.nomad": set()})
+    assert all(state.vips[0].service == "default/web" for state in reader.states)
+    nomad.stop("web")
+    reader.has({"web@default.nomad": nomad.endpoints("copy")})
+
+
+def test_a_canary_without_our_tag_leaves_the_vip_a_backend_throughout_its_promotion(nomad, read, monkeypatch):
+    monkeypatch.setattr(services, "_HANDOVER_SECONDS", PATIENCE_SECONDS)
+    nomad.run("web", WEB)
+    reader, old = read(), nomad.endpoints("web")
+    nomad.run_canary("web", ["canary"])
+    reader.has({"web@default.nomad": old})
+    nomad.promote("web")
+    reader.has({"web@default.nomad": nomad.endpoints("web")})
+    assert nomad.endpoints("web") != old
+    assert all(reader.vips(state)["web@default.nomad"] for state in reader.states)

@@ -5,7 +5,10 @@ import trio
 
 from pyminuteman.sources.nomad.answers import (
     Allocation,
+    Frame,
+    Port,
     Registration,
+    Report,
     Service,
     read_allocation,
     read_events,
@@ -19,7 +22,8 @@ from tests.support.virtual_time import on_virtual_clock
 
 WEB, OTHER = Service("default", "web"), Service("default", "other")
 PRODUCTION, CANARY = "vip=tcp://web:80", "vip=tcp://canary:80"
-RUNNING, LOST, STARTING = Allocation(False, {}), Allocation(True, {}), Allocation(False, None)
+RUNNING, LOST = Allocation(Report("running", version=1)), Allocation(Report("lost", version=1))
+STARTING = Allocation(Report("pending", version=1), "bridge")
 
 
 def row(port, *tags):
@@ -84,6 +88,11 @@ def test_the_old_instances_serve_until_a_late_canary_has_its_tags(services):
     assert tell(services, 12, {WEB: [row(3)]})["web"] == {1: 0, 2: 0, 3: 1}
 
 
+def test_the_old_instances_also_wait_for_a_canary_that_asks_for_no_vip(services):
+    assert tell(services, 10, {WEB: [row(3, "check=tcp")]}) == {"web": {1: 1, 2: 1}}
+    assert tell(services, 12, {WEB: [row(3)]}) == {"web": {1: 0, 2: 0, 3: 1}}
+
+
 def test_an_instance_that_goes_before_it_has_an_address_is_never_used(services):
     assert tell(services, 10, {WEB: [row(1), row(2), row(3, CANARY)]}, a3=STARTING)["canary"] == {}
     assert tell(services, 11, {WEB: [row(1), row(2)]}, a3=LOST)["canary"] == {3: 0}
@@ -105,19 +114,87 @@ def test_an_unchanged_reading_builds_no_new_state(services):
     assert services.state(2) is before
 
 
+def only_backend(services, now=10):
+    (vip,) = services.state(now).vips
+    return next(((str(one.key), str(one.local or ""), one.needs_docker_proxy) for one in vip.backends), None)
+
+
+def located(answer, address=HOST, port=2000, label="http"):
+    services = Services()
+    allocations = {} if answer is None else {"a": read_allocation(answer)}
+    services.update({WEB: [Registration("a", address, port, frozenset({PRODUCTION}), label)]}, allocations, 0)
+    return only_backend(services) or " ".join(problem.reason for problem in services.state(10).problems)
+
+
 @pytest.mark.parametrize(
-    ("answer", "mappings"),
+    ("answer", "local"),
     [
-        (allocation(), {}),
-        (allocation("pending", "bridge"), None),
-        (allocation("failed", "bridge", "", 2000), {}),
-        (allocation("running", "bridge", "172.26.64.2", 2000, 80), {(HOST, 2000): "172.26.64.2:80"}),
-        (allocation("running", "bridge", "172.26.64.2", 2000), {(HOST, 2000): "172.26.64.2:2000"}),
-        (allocation("running", "cni/own", "172.26.64.2", 2000, -1), {(HOST, 2000): "172.26.64.2:2000"}),
+        (allocation(), ""),
+        (allocation("failed", "bridge", "", 2000), ""),
+        (allocation("running", "bridge", "172.26.64.2", 2000, 80), "172.26.64.2:80"),
+        (allocation("running", "bridge", "172.26.64.2", 2000), "172.26.64.2:2000"),
+        (allocation("running", "cni/own", "172.26.64.2", 2000, -1), "172.26.64.2:2000"),
     ],
 )
-def test_an_allocation_gives_the_endpoints_on_its_bridge(answer, mappings):
-    assert read_allocation(answer).mappings == mappings
+@pytest.mark.parametrize("address", [HOST, "192.0.2.7"], ids=["the port's address", "another of its host"])
+def test_an_allocation_gives_the_endpoint_on_its_bridge(answer, local, address):
+    assert located(answer, address) == (f"{address}:2000", local, False)
+
+
+def of_docker(mode="", status="running", **config):
+    task = {
+        "Driver": "docker",
+        "Config": {"ports": ["http"], **config},
+        "Services": [{"PortLabel": "http", "AddressMode": mode}],
+    }
+    shared = {"Ports": [{"Label": "http", "HostIP": HOST, "Value": 2000, "To": 80}]}
+    job = {"TaskGroups": [{"Name": "group", "Tasks": [task]}]}
+    return allocation(status) | {"AllocatedResources": {"Shared": shared}, "TaskGroup": "group", "Job": job}
+
+
+@pytest.mark.parametrize(
+    ("answer", "registered", "backend"),
+    [
+        (of_docker(), (HOST, 2000), (f"{HOST}:2000", "", True)),
+        (of_docker(network_mode="host"), (HOST, 2000), (f"{HOST}:2000", "", False)),
+        (of_docker("driver"), ("172.17.0.2", 80), (f"{HOST}:2000", "172.17.0.2:80", False)),
+        (of_docker("driver"), ("172.17.0.2", 0), (f"{HOST}:2000", "172.17.0.2:80", False)),
+        (of_docker("driver", "pending"), ("172.17.0.2", 80), (f"{HOST}:2000", "", True)),
+        (of_docker(network_mode="overlay"), ("10.200.0.2", 80), ("10.200.0.2:80", "", False)),
+    ],
+)
+def test_a_task_of_dockers_driver_is_reached_at_its_hosts_port_unless_it_has_another_network(answer, registered, backend):
+    assert located(answer, *registered) == backend
+
+
+def test_an_address_on_a_bridge_is_refused_if_no_port_is_known_to_lead_there():
+    assert 'ports = ["LABEL"]' in located(of_docker("driver", ports=[]), "172.17.0.2", 80)
+    assert "cannot be read" in located(None, "172.26.64.2", 80)
+
+
+@pytest.mark.parametrize("status", ["running", "lost"])
+def test_an_address_that_another_allocation_of_the_host_has_taken_is_not_used(status):
+    services, inside = Services(), ("172.26.64.2",)
+    known = Allocation(Report("running", "n1", inside, 5), "bridge", (Port("http", HOST, 1, 80),))
+    tell(services, 0, {WEB: [row(1)]}, a1=known)
+    if status == "lost":
+        tell(services, 1, {WEB: []}, a1=known._replace(report=known.report._replace(status="lost")))
+    for report, local in (
+        (Report("running", "n2", inside, 6), "172.26.64.2:80"),
+        (Report("running", "n1", inside, 7), ""),
+        (Report("running", "n1", ("172.26.64.3",), 8), "172.26.64.2:80"),
+    ):
+        services.allocations.hear({"without a VIP": report})
+        assert only_backend(services) == (f"{HOST}:1", local, False)
+
+
+def test_a_repeated_event_brings_no_former_address_back():
+    services = Services()
+    known = Allocation(Report("running", "n1", ("172.26.64.2",), 5), "bridge", (Port("http", HOST, 1, 80),))
+    tell(services, 0, {WEB: [row(1)]}, a1=known)
+    before = services.state(1)
+    services.allocations.hear({"a1": Report("running", "n1", ("172.26.64.3",), 4), "b": known.report._replace(version=3)})
+    assert services.state(2) is before
 
 
 @pytest.mark.parametrize("answer", [{}, [{"CreateIndex": 1, "ID": "", "Tags": ["minuteman.vip"], "AllocID": 1}]])
@@ -128,7 +205,7 @@ def test_another_shape_is_never_an_empty_list(answer):
 
 def test_events_name_their_services_and_a_heartbeat_names_none():
     event = {"Payload": {"Service": {"Namespace": "default", "ServiceName": "web"}}}
-    assert [read_events(frame) for frame in ({"Index": 7, "Events": [event]}, {})] == [(7, [WEB]), (0, [])]
+    assert [read_events(frame) for frame in ({"Index": 7, "Events": [event]}, {})] == [Frame(7, [WEB], {}), Frame(0, [], {})]
 
 
 @pytest.mark.parametrize("fault", [403, 500, "odd"])

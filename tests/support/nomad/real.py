@@ -37,18 +37,42 @@ def server_role() -> dict[str, Any]:
     return {"server": {"enabled": True, "bootstrap_expect": 1, "num_schedulers": 1, **patient}}
 
 
-def client_role(server: str, interface: str = "eth0", *, has_bridge: bool = False) -> dict[str, Any]:
+def client_role(server: str, interface: str = "eth0", *, has_bridge: bool = False, driver: str = "raw_exec") -> dict[str, Any]:
     fingerprints = f"{_FINGERPRINTS},bridge,plugins_cni" if has_bridge else _FINGERPRINTS
     client = {
         "enabled": True,
         "servers": [server],
         "network_interface": interface,
         "cni_path": str(CNI),
-        "options": {"fingerprint.allowlist": fingerprints, "driver.allowlist": "raw_exec"},
+        "options": {"fingerprint.allowlist": fingerprints, "driver.allowlist": driver},
         **dict.fromkeys(("cpu_total_compute", "memory_total_mb", "disk_total_mb"), 100_000),
         **dict.fromkeys(("gc_disk_usage_threshold", "gc_inode_usage_threshold"), 100),
     }
     return {"client": client, "plugin": {"raw_exec": {"config": {"enabled": True}}}}
+
+
+def as_root(directory: Path, *, has_cgroups: bool = False) -> tuple[str, ...]:
+    """A prefix for a client with bridge mode. What it and CNI write on the host stays in its own mounts, and ends with it."""
+    if not (CNI / "portmap").exists():
+        missing("the plug-ins of CNI (apt-get install containernetworking-plugins)")
+    # Only in a guest may it make cgroups. It does without them if none are mounted.
+    cgroups = "mount -t cgroup2 nomad /sys/fs/cgroup" if has_cgroups else "while umount --lazy /sys/fs/cgroup; do :; done"
+    prepare = f"""set -e; mount -t tmpfs nomad /run; mount -t tmpfs nomad /var/lib; {cgroups}
+        PATH={directory}:$PATH:/usr/sbin exec "$@" """
+    return "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", prepare, "sh"
+
+
+def bridged_role(server: str, directory: Path, host: int) -> dict[str, Any]:
+    """A client with IPv6 on its bridge, and with two networks of CNI. Only ``routed`` has other addresses on each host."""
+    networks = directory / f"cni-{host}"
+    networks.mkdir()
+    for name, subnet in ("routed", f"10.200.{host}.0/24"), ("own", "172.30.0.0/24"):
+        plugins = [{"type": "ptp", "ipam": {"type": "host-local", "subnet": subnet}}]
+        (networks / f"{name}.conflist").write_text(json.dumps({"cniVersion": "0.4.0", "name": name, "plugins": plugins}))
+    role = client_role(server, has_bridge=True)
+    role["client"]["options"]["fingerprint.allowlist"] += ",cni"
+    role["client"] |= {"cni_config_dir": str(networks), "bridge_network_subnet_ipv6": "fd00:a110:c8::/120"}
+    return role
 
 
 class Agent:
@@ -78,6 +102,11 @@ class Agent:
         environment = os.environ | {"GOMAXPROCS": "1", "GODEBUG": "asyncpreemptoff=1", "HOME": str(self._file.parent)}
         with self._inside(), self._log.open("a") as log:
             self._process = subprocess.Popen(command, stdout=log, stderr=log, env=environment, cwd="/")
+
+    def configure(self, section: str, **settings: object) -> None:
+        """For its next start."""
+        config = json.loads(self._file.read_text())
+        self._file.write_text(json.dumps(config | {section: config[section] | settings}))
 
     def kill(self) -> None:
         """Its tasks go on."""
@@ -120,6 +149,8 @@ def running(*agents: Agent) -> Iterator[None]:
             agent.start()
             started.append(agent)
             agents[0].wait_for("status/leader")  # a client that comes too early waits for 15 s
+        for agent in agents:
+            agent.wait_for("agent/health")  # this says at once why one has not started
         yield
     finally:
         for agent in started:
@@ -147,15 +178,16 @@ def sleeping_job(name: str, services: list[dict[str, Any]], *, namespace: str = 
 
 
 class RealNomad:
-    """The controls of :class:`tests.support.nomad.double.NomadDouble`, for a server with ACLs and one client."""
+    """The controls of :class:`tests.support.nomad.double.NomadDouble`, for a server with ACLs and its clients."""
 
-    def __init__(self, server: Agent, client: Agent) -> None:
-        self._server, self._client = server, client
+    def __init__(self, server: Agent, *clients: Agent) -> None:
+        self._server, self._clients, self._client = server, clients, clients[0]
+        self._jobs: dict[str, dict[str, Any]] = {}
         self.url = server.url
         server.token = server.ask("POST", "acl/bootstrap")["SecretID"]
         self.allow("*")
         self.token = server.ask("POST", "acl/token", {"Type": "client", "Policies": ["reader"]})["SecretID"]
-        server.wait_for_clients(1)
+        server.wait_for_clients(len(clients))
 
     def allow(self, *namespaces: str) -> None:
         rules = "\n".join(f'namespace "{name}" {{ capabilities = ["read-job"] }}' for name in namespaces)
@@ -164,10 +196,67 @@ class RealNomad:
     def run(self, job: str, services: dict[str, list[str]], *, namespace: str = "default", count: int = 1) -> None:
         self._server.ask("POST", f"namespace/{namespace}", {"Name": namespace})
         blocks = [{"Name": name, "Tags": tags} for name, tags in services.items()]
-        self._server.ask("POST", "jobs", sleeping_job(job, blocks, namespace=namespace, count=count))
+        self._submit(sleeping_job(job, blocks, namespace=namespace, count=count))
         name, tags = list(services.items())[-1]
         path = f"service/{name}?namespace={namespace}"
         self._server.wait_for(path, lambda rows: [row["Tags"] for row in rows if row["JobID"] == job] == [tags] * count)
+
+    def _submit(self, job: dict[str, Any]) -> None:
+        self._jobs[job["Job"]["ID"]] = job
+        self._server.ask("POST", "jobs", job)
+
+    def _group_of(self, job: str) -> dict[str, Any]:
+        return self._jobs[job]["Job"]["TaskGroups"][0]
+
+    def place(self, job: str, host: int = 0, network: str = "bridge", *, tags: list[str] | None = None, **block: str) -> None:
+        tags = [f"minuteman.vip=tcp://{job}:80"] if tags is None else tags
+        self._jobs[job] = sleeping_job(job, [{"Name": job, "Tags": tags, **block}])
+        self._group_of(job).update(
+            Networks=[{"Mode": network, "DynamicPorts": [{"Label": "http", "To": 8080}]}],
+            Constraints=[{"LTarget": "${node.unique.name}", "Operand": "=", "RTarget": self._clients[host].address}],
+            RestartPolicy={"Delay": 10**8},
+        )
+        self._submit(self._jobs[job])
+        self._server.wait_for(f"service/{job}")
+        self._server.wait_for(f"job/{job}/allocations", lambda rows: rows[0]["ClientStatus"] == "running")
+
+    def _allocation_of(self, job: str) -> dict[str, Any]:
+        return self._server.ask("GET", f"allocation/{self._server.ask('GET', f'job/{job}/allocations')[0]['ID']}")
+
+    def mapped(self, job: str) -> str:
+        (port,) = self._allocation_of(job)["AllocatedResources"]["Shared"]["Ports"]
+        return f"{port['HostIP']}:{port['Value']}"
+
+    def inside(self, job: str) -> str:
+        return f"{self._allocation_of(job)['NetworkStatus']['Address']}:8080"
+
+    def reboot(self) -> None:
+        """The client's tasks, their namespaces and CNI's leases end with it."""
+        self._client.kill()
+        self._client.start()
+
+    def restart_without_broker(self) -> None:
+        with self.without_server():
+            self._server.configure("server", enable_event_broker=False)
+
+    def stall(self, job: str) -> None:
+        node = self._server.node_of(self._client)
+        self._server.ask("POST", f"node/{node}/eligibility", {"NodeID": node, "Eligibility": "ineligible"})
+        self._server.ask("POST", f"allocation/{self._allocation_of(job)['ID']}/stop")
+        self._server.wait_for(f"service/{job}", lambda rows: not rows)
+
+    def run_canary(self, job: str, tags: list[str]) -> None:
+        group = self._group_of(job)
+        group["Update"] = {"MaxParallel": 1, "Canary": 1, "HealthCheck": "task_states", "MinHealthyTime": 10**8}
+        group["Services"][0]["CanaryTags"] = tags
+        group["Tasks"][0]["Config"]["args"] = ["2d"]
+        self._submit(self._jobs[job])
+        self._server.wait_for(f"job/{job}/deployment", lambda last: last and last["TaskGroups"]["group"]["HealthyAllocs"])
+
+    def promote(self, job: str) -> None:
+        deployment = self._server.ask("GET", f"job/{job}/deployment")["ID"]
+        self._server.ask("POST", f"deployment/promote/{deployment}", {"DeploymentID": deployment, "All": True})
+        self._server.wait_for(f"service/{job}", lambda rows: len(rows) == 1)
 
     def stop(self, job: str, namespace: str = "default", *, purge: bool = False) -> None:
         self._server.ask("DELETE", f"job/{job}?namespace={namespace}&purge={str(purge).lower()}")
@@ -191,12 +280,17 @@ class RealNomad:
 
 
 @contextmanager
-def real_nomad(directory: Path) -> Iterator[RealNomad]:
+def real_nomad(directory: Path, *, has_bridges: bool = False) -> Iterator[RealNomad]:
     """The calling thread is on the server's host meanwhile."""
     require_nomad()
     acl = {"acl": {"enabled": True}}
-    with ClusterNamespaces(2) as namespaces:
+    with ClusterNamespaces(3, ipv6=has_bridges) as namespaces:
         server = agent_on(namespaces, 0, directory, server_role() | acl)
-        client = agent_on(namespaces, 1, directory, client_role(server.address) | acl)
-        with running(server, client), namespaces.inside(0):
-            yield RealNomad(server, client)
+        roles = [client_role(server.address)]
+        if has_bridges:
+            roles = [bridged_role(server.address, directory, host) for host in (0, 1)]
+        clients = [agent_on(namespaces, host, directory, role | acl) for host, role in enumerate(roles, 1)]
+        for client in clients if has_bridges else ():
+            client.prefix = as_root(directory)
+        with running(server, *clients), namespaces.inside(0):
+            yield RealNomad(server, *clients)

@@ -62,7 +62,7 @@ class DecisionView:
         health, round_trip_seconds = self.decision.known.checks.get(backend.key), None
         if health is not None and not health.reason and self.decision.known.only_connects(backend.key):
             round_trip_seconds = health.took_seconds
-        return self.probes.backend(backend.key, place_of_backend(vip, backend, self.table.own_addresses), round_trip_seconds)
+        return self.probes.backend(backend.key, place_of_backend(vip, backend, self.table.here), round_trip_seconds)
 
 
 def is_routed(vip: VIP) -> bool:

@@ -199,5 +199,5 @@ class Laggards:
         return [(vip.key, address_family(server[0])) for vip in vips if vip.key.protocol is protocol and is_compared(vip)]
 
     def _endpoint(self, vip: VIP, backend: Backend) -> RawEndpoint:
-        endpoint = place_of_backend(vip, backend, self._states.table.own_addresses)
+        endpoint = place_of_backend(vip, backend, self._states.table.here)
         return endpoint.address, endpoint.port

@@ -1,0 +1,34 @@
+"""Where a host reaches the containers that it runs itself."""
+
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import VIP, Backend, BackendKey
+from pyminuteman.vips.resolution import Reach, Reason
+from pyminuteman.vips.table.desired import DesiredTable
+
+NODE, FURTHER, OTHER = "10.0.0.1", "10.1.0.1", "10.0.0.2"
+
+
+def table_of(*backends):
+    table = DesiredTable(own_addresses=[NODE])
+    table.replace([Claim(VIP.tcp("198.18.0.1", 80, backends))])
+    return table
+
+
+def destinations(table):
+    (resolution,) = table.refresh(lambda _host: Reach.UP).resolutions.values()
+    return [row.address for _, rows in resolution.services for row in rows], [out.reason for out in resolution.exclusions]
+
+
+def test_a_container_behind_a_further_address_of_this_host_is_reached_inside():
+    table = table_of(Backend(FURTHER, 2000, local=BackendKey("172.26.64.2", 80)))
+    table.set_host_addresses(frozenset({FURTHER}))
+    for own, expected in ((), FURTHER), ((FURTHER,), "172.26.64.2"), ((), FURTHER):
+        table.set_near({"": frozenset(own)})
+        assert destinations(table) == ([expected], [])
+
+
+def test_without_dockers_proxy_a_host_leaves_out_only_its_own_containers_that_need_it():
+    table = table_of(Backend(NODE, 1), *(Backend(host, 2, needs_docker_proxy=True) for host in (NODE, OTHER)))
+    for is_lacking in (False, True, False):
+        table.lacks_docker_proxy = lambda is_lacking=is_lacking: is_lacking
+        assert destinations(table) == (([NODE, OTHER], [Reason.NO_DOCKER_PROXY]) if is_lacking else ([NODE, NODE, OTHER], []))
