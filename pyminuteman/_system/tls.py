@@ -29,3 +29,4 @@ def load_certificate(context: ssl.SSLContext, certificate_file: str, key_file: s
     """
     # Without an explicit password OpenSSL would prompt on the terminal and block.
     context.load_cert_chain(certificate_file, key_file or None, password=b"")
+    context.post_handshake_auth = True  # with TLS 1.3, a server may ask only once it has seen the path (RFC 8446, 4.6.2)

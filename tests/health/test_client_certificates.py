@@ -1,8 +1,11 @@
 """An HTTPS check shows a client certificate."""
 
+import socket
 import ssl
+from contextlib import suppress
 
 import pytest
+import trio
 import trustme
 
 from pyminuteman.health.hysteresis import CheckPolicy
@@ -61,6 +64,32 @@ async def test_renewed_files_are_used_and_half_a_renewal_is_not_the_backends_fau
         assert (await run(server.port, tmp_path, **own)).reason.startswith(NOT_MADE)
         stranger.cert_chain_pems[0].write_to_path(own["cert_file"])
         assert (await run(server.port, tmp_path, **own)).result is Result.FAILED
+
+
+@pytest.mark.trio
+async def test_the_certificate_is_shown_to_a_server_that_asks_after_the_request(tmp_path, files):
+    _, own = files
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=tmp_path / "ca.pem")
+    context.load_cert_chain(tmp_path / "server.pem", tmp_path / "server.key")
+    context.verify_mode, context.post_handshake_auth = ssl.CERT_REQUIRED, True
+
+    def serve(listener):
+        with context.wrap_socket(listener.accept()[0], server_side=True) as stream, suppress(ssl.SSLError):
+            stream.recv(999)
+            stream.verify_client_post_handshake()
+            stream.do_handshake()
+            stream.settimeout(0.05)
+            while not stream.getpeercert():
+                with suppress(TimeoutError):
+                    if not stream.recv(999):  # reading also takes in the certificate
+                        return
+            stream.sendall(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.to_thread.run_sync, serve, listener)
+            outcome = await run(listener.getsockname()[1], tmp_path, **own)
+    assert outcome.result is Result.PASSED
 
 
 def test_the_files_are_tried_when_the_check_is_read(tmp_path, files):
