@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from pyminuteman.controller.backends.evidence.probe_records import Gateway
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.watchers.prober import check_of
 from pyminuteman.controller.backends.watchers.signs_of_life import OpenConnections
@@ -155,3 +156,62 @@ def test_a_probe_asks_the_link_only_about_a_host_with_a_stopped_backend(weight: 
     host = Watched(replace(FIRST, weight=weight), beside)
     assert host.seconds_until_cut()
     assert {check_of(probe).asks_link for _, probe in host.probed if probe.asks_for_any_sign} == {asks_link}
+
+
+SECOND = Backend("10.0.0.2", 80)
+OTHERS = {
+    "in use": [(SECOND,)],
+    "drained too": [(replace(SECOND, weight=0),)],
+    "a backup": [(replace(SECOND, backup=True),)],
+    "beside a local backup": [(SECOND, Backend(HERE, 80, agent=HERE, backup=True))],
+    "in another VIP": [(), (SECOND,)],
+}
+
+
+def with_a_drained_server(siblings: tuple[Backend, ...], of_another_vip: tuple[Backend, ...] = ()) -> Watched:
+    """Its first backend is drained and unreachable, and its gateway answers."""
+    host = Watched()
+    host.is_unreachable, host.gateway_for = True, lambda _: Gateway("10.0.0.254", 1, is_on_the_way=False)
+    host.claim(VIP(WEB, (replace(FIRST, weight=0), *siblings)), VIP(VIPKey.tcp("11.0.0.2", 80), of_another_vip))
+    return host
+
+
+@pytest.mark.parametrize("others", OTHERS.values(), ids=OTHERS)
+@pytest.mark.parametrize("hears_a_node", [False, True])
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_drained_server_has_its_full_time_after_an_outage_of_all_servers(others, hears_a_node: bool, returns: bool) -> None:
+    host = with_a_drained_server(*others)
+    if hears_a_node:
+        host.hears(Gossip.ALIVE, 9)
+
+    def keeps(seconds: int) -> None:
+        for _ in range(seconds):
+            host.seconds_until_cut(1)
+            assert 1 in host.weights()
+
+    keeps(5)
+    host.answers[SECOND.address] = SILENT  # no client has met that yet
+    keeps(30)
+    del host.answers[SECOND.address]
+    keeps(9)
+    if returns:
+        host.answers.clear()
+        keeps(30)
+        assert not host.states.probes.hosts
+    else:
+        host.run(8)
+        assert 1 not in host.weights()
+
+
+@pytest.mark.parametrize("others", [*OTHERS.values(), [()]], ids=[*OTHERS, "none"])
+@pytest.mark.parametrize("other_fails", [False, True])
+def test_a_drained_server_that_dies_loses_its_clients(others, other_fails: bool) -> None:
+    host = with_a_drained_server(*others)
+    if other_fails:
+        host.fails(REFUSED, 2)
+    assert host.seconds_until_cut(15)
+    host.run(2)
+    assert 1 not in host.weights()
+    host.answers[SECOND.address] = SILENT
+    host.run(5)
+    assert 1 not in host.weights(), "a later outage does not bring it back"

@@ -20,6 +20,7 @@ from pyminuteman.controller.backends.decision import Decision, HostDecision
 from pyminuteman.controller.backends.evidence.probe_records import DEAD_SECONDS, BackendProbes
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.grading.cuts import Cuts
+from pyminuteman.controller.backends.grading.drained import DrainedBackends
 from pyminuteman.controller.backends.grading.hosts import HostStates
 from pyminuteman.controller.backends.grading.routed import unlike_their_siblings
 from pyminuteman.controller.backends.grading.suspects import Grades, Suspects
@@ -55,6 +56,7 @@ class Grader:
         self._host_states = HostStates(table, probes)
         self._witnesses = Witnesses(table, probes, routes)
         self._cuts = Cuts(table, probes, self._witnesses)
+        self._drained = DrainedBackends(table, Witnesses(table, probes, routes))
         self._suspects = Suspects(table)
         self._draft = DecisionView(table, probes, routes)
         """The new knowledge and hosts with the previous grades, so that no grade depends on the order of grading."""
@@ -79,6 +81,7 @@ class Grader:
         self._known, self._again_at = known, inf
         hosts = self._hosts = self._host_states.decide(known, previous.hosts, now)
         self._draft.decision = replace(previous, known=known, hosts=hosts)
+        self._drained.decide(hosts, previous, now)
         self._doubt_backends_on(hosts.returned, now)
         yield from self._follow_reports(now)
         yield from self._follow_checks(previous, now)
@@ -87,7 +90,7 @@ class Grader:
         self._unlike_siblings = yield from unlike_their_siblings(self._draft, self._failing, now)
         grades = yield from self._grade_all(previous, now)
         cuts = self._cuts.decide(known, hosts, grades, previous.cuts, now)
-        self._probes.keep_hosts(hosts.probed.keys() | self._witnesses.probed)
+        self._probes.keep_hosts(hosts.probed.keys() | self._witnesses.probed | self._drained.witnesses.probed)
         other_roles = roles.of_other_vips(known.of_vips, self._table) | set(filter(self._accepts_connections, self._replicas))
         adjustments = replace(
             known.operator,
@@ -100,7 +103,7 @@ class Grader:
         )
         silent_or_refusing = (pair for pair, trouble in grades.troubles.items() if trouble in _EJECTIONS)
         ejected = frozenset(pair for pair in silent_or_refusing if pair[0].protocol is Protocol.TCP) - grades.unhealthy
-        again_at = min(hosts.again_at, self._again_at, cuts.again_at)
+        again_at = min(hosts.again_at, self._again_at, cuts.again_at, self._drained.again_at)
         return Decision(
             known=known,
             hosts=hosts,
@@ -345,9 +348,7 @@ class Grader:
     def _is_host_dead(self, vip: VIPKey, key: BackendKey) -> bool:
         if key not in self._hosts.dead_without_daemon:
             return False
-        if self._table.is_stopped(vip, key):  # silence may only mean that it has closed its port behind a firewall
-            return self._hosts.probed[key.address].is_unreachable
-        return True
+        return (vip, key) in self._drained.dead or not self._table.is_stopped(vip, key)
 
     def _default_failure(self, key: BackendKey) -> Result | None:
         if key not in self._failing:

@@ -13,7 +13,7 @@ from pyminuteman.controller.backends.evidence.probe_records import Gateway, Host
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.model import BackendKey
+from pyminuteman.vips.model import VIP, BackendKey, VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
 
 _HOSTS_MAX: Final = 8
@@ -28,7 +28,7 @@ class Routes(NamedTuple):
 
 
 class Witnesses:
-    """The witnesses of one host. ``probed`` has the names under which the last :meth:`ask` has them probed."""
+    """The witnesses of one host. ``probed`` has the names under which the last question has them probed."""
 
     def __init__(self, table: DesiredTable, probes: Probes, routes: Routes) -> None:
         self.probed: set[str] = set()
@@ -47,12 +47,30 @@ class Witnesses:
         for address in silent:
             source = source_for(address)
             if source not in hosts:
-                # Neither a container nor a further address of this host may speak for the network.
-                elsewhere = (key for key in self._backends(troubled) if key.address != source)
-                hosts[source] = self._ask_hosts((key for key in elsewhere if source_for(key.address) == source), now)
+                backends = self._backends(self._table.vips.values(), troubled)
+                hosts[source] = self._ask_hosts(_reached_from(source, backends, source_for), now)
             # When a second network loses its route, the default route takes over, with another source address.
             is_peer = address in members and source in self._table.own_addresses
             witnesses[address] = hosts[source] + self._ask_gateway(address, now, is_peer=is_peer)
+        return witnesses
+
+    def ask_servers(self, silent: Iterable[Pair], troubled: Container[Pair], now: float) -> dict[Pair, list[HostProbes]]:
+        """Like :meth:`ask`, with only the other hosts of each backend's VIP or, if it has none, those of any VIP."""
+        self.probed = set()
+        source_for = cache(self._routes.source_for)
+
+        @cache
+        def hosts_of(vip: VIPKey | None, source: str | None) -> list[HostProbes]:
+            vips = self._table.vips.values() if vip is None else [self._table.vips[vip]]
+            return self._ask_hosts(_reached_from(source, self._backends(vips, troubled), source_for), now)
+
+        witnesses = {}
+        for vip, key in silent:
+            for scope in vip, None:
+                hosts = hosts_of(scope, source_for(key.address))
+                witnesses[vip, key] = [host for host in hosts if host.daemon.address != key.address]
+                if witnesses[vip, key]:
+                    break
         return witnesses
 
     def _ask_gateway(self, address: str, now: float, *, is_peer: bool) -> list[HostProbes]:
@@ -73,10 +91,10 @@ class Witnesses:
         self.probed.update(asked)
         return list(asked.values())
 
-    def _backends(self, troubled: Container[Pair]) -> Iterator[BackendKey]:
+    def _backends(self, vips: Iterable[VIP], troubled: Container[Pair]) -> Iterator[BackendKey]:
         """The TCP backends on other hosts, beginning with those that are most likely to answer."""
         last = []
-        for vip in self._table.vips.values():
+        for vip in vips:
             for backend in vip.backends if vip.key.protocol is Protocol.TCP else ():
                 if not self._table.own_addresses.isdisjoint((backend.address, backend.agent)):
                     continue
@@ -85,3 +103,10 @@ class Witnesses:
                 else:
                     yield backend.key
         yield from last
+
+
+def _reached_from(
+    source: str | None, backends: Iterable[BackendKey], source_for: Callable[[str], str | None]
+) -> Iterator[BackendKey]:
+    """Neither a container nor a further address of this host may speak for the network."""
+    return (key for key in backends if key.address != source and source_for(key.address) == source)
