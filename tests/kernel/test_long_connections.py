@@ -11,11 +11,8 @@ from contextlib import ExitStack
 import pytest
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.host.connections.knocks import knock_at_servers
-from pyminuteman.ipvs.connections import Connection
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
-from tests.support.host_namespaces import own_namespace
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -138,7 +135,8 @@ def test_servers_elsewhere_on_this_host_and_in_its_container_are_reset(tmp_path,
     assert all(works(*pair) for pair in kept)
     assert sum(drain["cut"] for drain in site.cluster.ask(HOST, "/v1/drains")["drains"]) == len(cut)
     site.assert_nothing_new()
-    assert "servers get no reset" not in site.cluster.log(HOST)
+    time.sleep(6)  # what is missed is logged after the last round
+    assert "got no reset" not in site.cluster.log(HOST)
 
 
 @ENGINES
@@ -171,19 +169,3 @@ def test_a_cut_of_two_hosts_leaves_none_at_the_drained_server_and_breaks_no_othe
     assert site.minuteman(*drain).returncode == 5  # the next drain does not cut
     assert works(*again)
     site.assert_nothing_new()
-
-
-def test_a_knock_that_stalls_opens_no_connection(monkeypatch):
-    class Slow(socket.socket):
-        def __exit__(self, *_):
-            time.sleep(0.5)  # longer than the kernel delays an acknowledgement
-            self.close()
-
-    with own_namespace(), socket.create_server(("127.0.0.1", PORT)) as listener:
-        closed = Connection("TCP", "10.0.0.9", 4711, "11.0.0.1", 80, "127.0.0.1", PORT, "", 0, seen_as=("127.0.0.1", 4711))
-        monkeypatch.setattr(socket, "socket", Slow)
-        assert knock_at_servers([closed]) == ""
-        monkeypatch.undo()
-        listener.setblocking(False)
-        with pytest.raises(BlockingIOError):
-            listener.accept()

@@ -208,7 +208,7 @@ def test_the_clients_of_a_deleted_vip_are_reset(tmp_path: Path, stack: contextli
     site.cluster.say(HOST, "# no VIP\n")  # the resets of the first backend are still being repeated
     expect_resets(second)
     until(lambda: f"{VIPS[4]}/" not in site.host.run(HOST, "ip", "address"), "the address is withdrawn")
-    assert "get their reset only" not in site.cluster.log(HOST)
+    assert "no reset at the client" not in site.cluster.log(HOST)
 
 
 def test_vips_apply_watch_resets_the_clients_of_a_removed_backend(tmp_path: Path, stack: contextlib.ExitStack) -> None:

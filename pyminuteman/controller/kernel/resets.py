@@ -1,19 +1,25 @@
 """Resets the connections of backends that were removed, at both ends (:mod:`pyminuteman.host.connections.knocks`).
 
 IPVS only forgets them. A client that is waiting for an answer would hang, and a server would keep the session.
+
+1. There are three rounds of knocks, because a packet may be lost.
+2. An end that has answered none gets further rounds, as long as each brings an answer. Before 6.0, Linux answers only 1,000
+   knocks a second (``net.ipv4.tcp_challenge_ack_limit``).
+3. What is left then is counted and told, by its cause.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 
 from pyminuteman._util.nurseries import open_background
-from pyminuteman.host.connections.knocks import knock_at_clients, knock_at_servers
+from pyminuteman.host.connections.knocks import ANSWER_SECONDS, Knocks, knock_at_clients, knock_at_servers
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.ipvs import ServiceKey
@@ -21,16 +27,19 @@ from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.searching.cuts import OPENING
 from pyminuteman.vips.model import BackendKey
 
-_FIRST_PAUSE_SECONDS: Final = 0.05
-"""IPVS forgets the connections a moment after their destination."""
-_LATER_PAUSES_SECONDS: Final = (0.6, 2.0)
-"""A packet may be lost, and a client answers only twice a second."""
-_ANSWER_SECONDS: Final = 0.2
+_PAUSES_SECONDS: Final = (0.05, 0.6, 2.0)
+"""Before each round. IPVS forgets the connections just after their destination, and a client answers only twice a second."""
+_FURTHER_PAUSE_SECONDS: Final = 1.0
+"""By then the other kernel answers again, and the last knock has freed the client's port."""
+_ROUND_TRIP_SECONDS: Final = 0.2
 """The round trip to a distant client."""
 _FIRST_ROUND_MAX_SECONDS: Final = 1.0
 """No other change reaches the kernel while the reconciler waits for a first round."""
 _WAITING_MAX: Final = 100_000
 _TALLIES_KEPT: Final = 10_000
+_CAUSES_TOLD: Final = 3
+
+_T = TypeVar("_T")
 
 
 class Tally(NamedTuple):
@@ -42,8 +51,34 @@ class Tally(NamedTuple):
     connections: int
 
 
+class _End:
+    """The clients or the servers of some cut connections. ``missed`` has those that have answered no knock, with the cause."""
+
+    def __init__(self, knock: Callable[[Sequence[Connection]], Knocks], connections: Sequence[Connection]) -> None:
+        self.knock = knock
+        self.missed = dict.fromkeys(connections, "")
+        self._has_progressed = False
+
+    def note(self, knocked: Sequence[Connection], missed: Mapping[Connection, str]) -> None:
+        before = len(self.missed)
+        for connection in knocked:
+            if connection not in missed:
+                self.missed.pop(connection, None)
+            elif self.missed.get(connection) == "":  # a later cause may be our own doing, as when a removed VIP has gone
+                self.missed[connection] = missed[connection]
+        self._has_progressed = len(self.missed) < before
+
+    def worth_another_round(self) -> list[Connection]:
+        return list(self.missed) if self._has_progressed else []
+
+    def explain(self) -> str:
+        counts = Counter(self.missed.values())
+        causes = [f"{cause} ({count:,})" for cause, count in counts.most_common(_CAUSES_TOLD)]
+        return "; ".join([*causes, "and others"] if len(counts) > _CAUSES_TOLD else causes)
+
+
 class Resets:
-    """The resets of one network namespace. ``tell`` hears of clients that were left to find out when they next send."""
+    """The resets of one network namespace. ``tell`` hears of the connections that got none."""
 
     def __init__(
         self, tell: Callable[[str], object], netns: str | None = None, limiter: trio.CapacityLimiter | None = None
@@ -100,7 +135,7 @@ class Resets:
         """Wait until the clients of the last :meth:`send` have had time to answer. That usually takes a quarter of a second."""
         with trio.move_on_after(_FIRST_ROUND_MAX_SECONDS):
             await self._first_round.wait()
-            await trio.sleep(_ANSWER_SECONDS)
+            await trio.sleep(_ROUND_TRIP_SECONDS)
         self._services = frozenset()
 
     async def run(self) -> None:
@@ -117,23 +152,37 @@ class Resets:
         try:
             # A client that is still connecting would take our SYN for an answer. By the last round it has repeated its own.
             opened = [connection for connection in connections if connection.state not in OPENING]
-            await trio.sleep(_FIRST_PAUSE_SECONDS)
-            if error := await self._round(knock_at_clients, opened):
-                self._tell(f"connections that were cut get their reset only when their clients next send: {error}")
-            first_round.set()
-            if error := await self._round(knock_at_servers, opened):
-                self._tell(f"servers get no reset for the connections that were cut, and may keep their sessions: {error}")
-            for pause, knocked in zip(_LATER_PAUSES_SECONDS, (opened, connections), strict=True):
+            clients, servers = _End(knock_at_clients, connections), _End(knock_at_servers, connections)
+            for pause, knocked in zip(_PAUSES_SECONDS, (opened, opened, connections), strict=True):
                 await trio.sleep(pause)
-                await self._round(knock_at_clients, knocked)  # an error is no news now: the address of a removed VIP has gone
-                await self._round(knock_at_servers, knocked)
+                await self._round({clients: knocked, servers: knocked}, first_round)
+            while any((left := {end: end.worth_another_round() for end in (clients, servers)}).values()):
+                await trio.sleep(_FURTHER_PAUSE_SECONDS)
+                await self._round(left, first_round)
+            for end, name, harm in (clients, "client", "hang until it next sends"), (servers, "server", "keep the session"):
+                if end.missed:
+                    share = f"{len(end.missed):,} of {len(connections):,} connections that were cut"
+                    self._tell(f"{share} got no reset at the {name}, which may {harm}: {end.explain()}")
         finally:
             self._in_progress -= len(connections)
             if not self._in_progress and not self._waiting:
                 self._services = frozenset()
 
-    async def _round(self, knock: Callable[[Sequence[Connection]], str], connections: Sequence[Connection]) -> str:
-        try:
-            return await trio.to_thread.run_sync(in_namespace, self._netns, partial(knock, connections), limiter=self._limiter)
-        except HostSetupError as failure:
-            return str(failure)
+    async def _round(self, ends: Mapping[_End, Sequence[Connection]], first_round: trio.Event) -> None:
+        sent: dict[_End, Knocks] = {}
+        for end, connections in ends.items():
+            try:
+                sent[end] = await self._in_thread(partial(end.knock, connections))
+            except HostSetupError as failure:
+                sent[end] = Knocks(dict.fromkeys(connections, str(failure)))
+            first_round.set()  # the clients come first, and only they need the VIP's address
+        if waiting := [knocks for knocks in sent.values() if knocks.awaits_answers]:
+            await trio.sleep(ANSWER_SECONDS)  # not in the thread, because the syncs of other namespaces may need it
+            for knocks in reversed(waiting):  # the entries of the servers expire first
+                with suppress(HostSetupError):
+                    await self._in_thread(knocks.collect)
+        for end, knocks in sent.items():
+            end.note(ends[end], knocks.missed)
+
+    async def _in_thread(self, work: Callable[[], _T]) -> _T:
+        return await trio.to_thread.run_sync(in_namespace, self._netns, work, limiter=self._limiter)

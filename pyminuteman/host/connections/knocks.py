@@ -7,6 +7,11 @@ the reset.
 A server knows its client by the address and port that masquerading has left or given it. So a knock at a server gets a
 conntrack entry that translates its source to those. That also brings the answer to this host, and not to the client. The kernel
 refuses the entry if another connection has got that port meanwhile, and then nothing is sent.
+
+The entry outlasts the knock's socket, whose port the kernel soon gives to another. So each knock is addressed to a *decoy* port
+of its own, which the entry translates to the server's. No later knock or connection from that local port matches the entry.
+
+Conntrack also shows which knocks were answered. Any answer will do: the other end either gets its reset, or needs none.
 """
 
 from __future__ import annotations
@@ -14,11 +19,15 @@ from __future__ import annotations
 import ctypes
 import socket
 import struct
+from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from errno import EACCES
 from functools import cache
-from typing import Final
+from itertools import count
+from math import inf
+from time import monotonic  # noqa: TID251 - this is a driver
+from typing import Final, NamedTuple
 
 from pyminuteman._system.local_addresses import is_assigned
 from pyminuteman.addresses import address_family, format_endpoint
@@ -28,6 +37,12 @@ from pyminuteman.host.kernel_calls.conntrack import open_netfilter
 from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 from pyminuteman.ipvs.connections import Connection
 
+ANSWER_SECONDS: Final = 0.4
+"""How long a knock waits for its answer. It may be looked at after twice that time, and its entry must last until then."""
+UNANSWERED: Final = "no answer came in time"
+_UNKNOWN_PORT: Final = "conntrack does not say how the server sees the client, as with a routed or tunnelled VIP"
+_PORT_IN_USE: Final = "another connection has the client's port"
+
 _TCP_REPAIR: Final = 19
 _ATTACH_FILTER: Final = 26
 _WITHOUT_SYN: Final = ((0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0x06, 0, 0, 0xFFFF))
@@ -35,68 +50,132 @@ _WITHOUT_SYN: Final = ((0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0
 _FILTER: Final = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *line) for line in _WITHOUT_SYN))
 _TRANSLATION_SECONDS: Final = 1
 """Longer than a server takes to answer. Until then, no new connection to that server can have the same port."""
+_TICK_SECONDS: Final = 0.01
+"""The kernel counts that time in ticks of at most this length."""
+_DECOY_PORTS: Final = range(1024, 65536)
+"""They are used in turn, and there are more of them than knocks in the life of a translation."""
+_turns: Final = count()
 
 
-def knock_at_clients(connections: Iterable[Connection]) -> str:
-    """Return the last error, if any. A connection that IPVS still has is not harmed."""
-    error, is_local = "", cache(is_assigned)
+class _Sent(NamedTuple):
+    connection: Connection
+    source: RawEndpoint
+    target: RawEndpoint
+    expires_at: float
+    """When its conntrack entry ends by itself."""
+
+
+class Knocks:
+    """The knocks of one round at one end. ``missed`` has each connection that is not known to be reset there, and the cause."""
+
+    def __init__(self, missed: dict[Connection, str] | None = None) -> None:
+        self.missed = missed or {}
+        self._open: deque[_Sent] = deque()
+
+    @property
+    def awaits_answers(self) -> bool:
+        """Whether :meth:`collect` must be called again, after ``ANSWER_SECONDS``."""
+        return bool(self._open)
+
+    def add(self, sent: _Sent) -> None:
+        self._open.append(sent)
+        self.missed[sent.connection] = UNANSWERED
+
+    def collect(self) -> None:
+        """Take the knocks that have been answered out of ``missed``."""
+        waiting, self._open = self._open, deque()
+        try:
+            with open_netfilter(None) as netfilter:
+                self._open = deque(sent for sent in waiting if not self._settle(netfilter, sent))
+        except OSError:  # a client can be reset without conntrack, and nothing says that it was not
+            for sent in waiting:
+                self.missed.pop(sent.connection, None)
+
+    def collect_expiring(self, netfilter: socket.socket) -> None:
+        """The same for the knocks whose time is up. A long round outlasts their entries."""
+        while self._open and self._open[0].expires_at - monotonic() < _TRANSLATION_SECONDS - ANSWER_SECONDS:
+            self._settle(netfilter, self._open.popleft())
+
+    def _settle(self, netfilter: socket.socket, sent: _Sent) -> bool:
+        try:
+            entries = netlink.ask(netfilter, nfnetlink.get_connection(sent.source, sent.target))
+        except FileNotFoundError:  # conntrack deletes an entry whose first reply is a reset (nf_conntrack_tcp_packet)
+            is_answered = monotonic() < sent.expires_at
+        else:
+            flows = (nfnetlink.flow_of(nfnetlink.attributes_of_message(entry)) for entry in entries)
+            is_answered = any(flow is not None and flow.has_reply for flow in flows)
+        if is_answered:
+            self.missed.pop(sent.connection, None)
+        return is_answered
+
+
+def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
+    """It does not wait for answers. A connection that IPVS still has is not harmed."""
+    knocks, is_local = Knocks(), cache(is_assigned)
     for connection in connections:
+        virtual, client = (connection.virtual, connection.virtual_port), (connection.client, connection.client_port)
         try:
             with socket.socket(address_family(connection.virtual)) as sock:
                 sock.setblocking(False)
                 # Only in repair mode can a port be bound at which a server of this host listens on all addresses.
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
-                sock.bind((connection.virtual, connection.virtual_port))
+                sock.bind(virtual)
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 0)
                 # The mark lets it pass the guard, which covers the VIP and the source address of a sticky VIP's local clients.
                 if connection.client == connection.virtual or is_local(connection.client):
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESET_MARK)
                 with suppress(BlockingIOError, ConnectionRefusedError):
-                    sock.connect((connection.client, connection.client_port))
+                    sock.connect(client)
         except OSError as failure:
             hint = "; a port below 1024 needs CAP_NET_BIND_SERVICE" if failure.errno == EACCES else ""
-            error = f"{format_endpoint(connection.virtual, connection.virtual_port)}: {failure.strerror}{hint}"
-    return error
+            knocks.missed[connection] = f"{format_endpoint(*virtual)}: {failure.strerror}{hint}"
+        else:
+            knocks.add(_Sent(connection, virtual, client, inf))
+    knocks.collect()
+    return knocks
 
 
-def knock_at_servers(connections: Iterable[Connection]) -> str:
-    """Return the last error, if any. It does not wait for answers, and passes over a server to which there is no route."""
-    known = [(connection, connection.seen_as) for connection in connections if connection.seen_as is not None]
+def knock_at_servers(connections: Iterable[Connection]) -> Knocks:
+    """It does not wait for answers."""
+    knocks, source_for = Knocks(dict.fromkeys(connections, _UNKNOWN_PORT)), cache(_source_for)
+    known = {connection: connection.seen_as for connection in knocks.missed if connection.seen_as is not None}
     if not known:
-        return ""
-    error, source_for = "", cache(_source_for)
+        return knocks
     try:
         with open_netfilter(None) as netfilter:
-            for connection, seen_as in known:
+            for connection, seen_as in known.items():
                 server = connection.destination, connection.destination_port
                 try:
-                    if source := source_for(server):
-                        _knock_at_server(netfilter, source, server, seen_as)
+                    knocks.add(_knock_at_server(netfilter, connection, source_for(server), seen_as))
                 except FileExistsError:
-                    continue  # that is another connection, or an earlier knock
+                    knocks.missed[connection] = _PORT_IN_USE
                 except OSError as failure:
-                    error = f"{format_endpoint(*server)}: {failure.strerror or failure}"
+                    knocks.missed[connection] = f"{format_endpoint(*server)}: {failure.strerror or failure}"
+                knocks.collect_expiring(netfilter)
     except OSError as failure:
-        return f"conntrack: {failure.strerror or failure}"
-    return error
+        return Knocks(knocks.missed | dict.fromkeys(known, f"conntrack: {failure.strerror or failure}"))
+    knocks.collect()
+    return knocks
 
 
 def _source_for(server: RawEndpoint) -> str:
     with socket.socket(address_family(server[0]), socket.SOCK_DGRAM) as sock:
-        try:
-            sock.connect(server)  # this sends nothing
-        except OSError:
-            return ""
+        sock.connect(server)  # this sends nothing
         return str(sock.getsockname()[0])
 
 
-def _knock_at_server(netfilter: socket.socket, source: str, server: RawEndpoint, seen_as: RawEndpoint) -> None:
-    with socket.socket(address_family(source)) as sock:
+def _knock_at_server(netfilter: socket.socket, connection: Connection, address: str, seen_as: RawEndpoint) -> _Sent:
+    server = connection.destination, connection.destination_port
+    decoy = connection.destination, _DECOY_PORTS[next(_turns) % len(_DECOY_PORTS)]
+    with socket.socket(address_family(address)) as sock:
         sock.setblocking(False)
         # A server that has closed the connection already must not see a new one, however long this thread stands still.
         # Its SYN-ACK is reset when it comes after the socket is closed, or comes again.
         sock.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HP", len(_WITHOUT_SYN), ctypes.addressof(_FILTER)))
-        sock.bind((source, 0))
-        netlink.ask(netfilter, nfnetlink.add_translation(sock.getsockname()[:2], server, seen_as, _TRANSLATION_SECONDS))
-        with suppress(OSError):  # it is under way, or the server cannot be reached
-            sock.connect(server)
+        sock.bind((address, 0))
+        source = sock.getsockname()[:2]
+        expires_at = monotonic() + _TRANSLATION_SECONDS - _TICK_SECONDS
+        netlink.ask(netfilter, nfnetlink.add_translation(source, decoy, seen_as, server, _TRANSLATION_SECONDS))
+        with suppress(BlockingIOError, ConnectionRefusedError):
+            sock.connect(decoy)
+    return _Sent(connection, source, decoy, expires_at)

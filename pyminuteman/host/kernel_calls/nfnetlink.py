@@ -22,7 +22,7 @@ _SUBHEADER: Final = Struct(">BBH")
 
 _CT_NEW, _CT_GET, _CT_DELETE, _CT_GET_STATS = 0, 1, 2, 5
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE, _FILTER, _STATUS_MASK = 1, 2, 3, 12, 18, 25, 26
-_PROTOCOL_INFO, _SOURCE_TRANSLATION, _TIMEOUT = 4, 6, 7
+_PROTOCOL_INFO, _SOURCE_TRANSLATION, _TIMEOUT, _DESTINATION_TRANSLATION = 4, 6, 7, 13
 _TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
 _TCP: Final = 6
 _ASSURED: Final = 1 << 2
@@ -201,18 +201,22 @@ def get_connection(client: RawEndpoint, target: RawEndpoint) -> bytes:
     )
 
 
-def add_translation(client: RawEndpoint, server: RawEndpoint, seen_as: RawEndpoint, seconds: int) -> bytes:
-    """Encode a request for an entry that changes the source of a TCP connection, and ends after this time whatever happens.
+def add_translation(client: RawEndpoint, target: RawEndpoint, seen_as: RawEndpoint, server: RawEndpoint, seconds: int) -> bytes:
+    """Encode a request for an entry that changes both ends of a TCP connection, and ends after this time whatever happens.
 
     The kernel answers EEXIST if either direction has an entry already (ctnetlink_create_conntrack).
     """
-    family, address = parse_address(seen_as[0])
-    lowest_address = 1 if family == IPV4 else 4  # CTA_NAT_V4_MINIP or CTA_NAT_V6_MINIP. The highest is then the same.
-    ports = attribute(3 | NESTED, attribute(1, seen_as[1].to_bytes(2)))  # CTA_NAT_PROTO, likewise
-    body = _tcp_tuple(_ORIGINAL, client, server) + _tcp_tuple(_REPLY, server, client)
-    body += attribute(_SOURCE_TRANSLATION | NESTED, attribute(lowest_address, address) + ports)
+    body = _tcp_tuple(_ORIGINAL, client, target) + _tcp_tuple(_REPLY, target, client)
+    body += _translation(_SOURCE_TRANSLATION, seen_as) + _translation(_DESTINATION_TRANSLATION, server)
     body += attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, (_CONFIRMED | _FIXED_TIMEOUT).to_bytes(4))
-    return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=family)
+    return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(server[0]))
+
+
+def _translation(kind: int, to: RawEndpoint) -> bytes:
+    family, address = parse_address(to[0])
+    lowest_address = 1 if family == IPV4 else 4  # CTA_NAT_V4_MINIP or CTA_NAT_V6_MINIP. The highest is then the same.
+    ports = attribute(3 | NESTED, attribute(1, to[1].to_bytes(2)))  # CTA_NAT_PROTO, likewise
+    return attribute(kind | NESTED, attribute(lowest_address, address) + ports)
 
 
 def _tcp_tuple(direction: int, sender: RawEndpoint, receiver: RawEndpoint) -> bytes:

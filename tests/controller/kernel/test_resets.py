@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from pyminuteman.controller.kernel import resets
+from pyminuteman.host.connections.knocks import Knocks
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.connections import Connection
 from tests.support.virtual_time import on_virtual_clock, running
@@ -17,28 +18,58 @@ from tests.support.virtual_time import on_virtual_clock, running
 CUT = Connection("TCP", "10.0.0.9", 4711, "11.0.0.1", 80, "10.0.0.5", 8080, "ESTABLISHED", 900)
 
 
-@pytest.mark.parametrize(("errors", "reported"), [(["", "gone", "gone"], []), (["denied", "gone", ""], ["denied"])])
-@on_virtual_clock
-async def test_only_the_first_round_reports_its_error(
-    monkeypatch: pytest.MonkeyPatch, errors: list[str], reported: list[str]
-) -> None:
-    left, told = list(errors), list[str]()
-    monkeypatch.setattr(resets, "knock_at_clients", lambda _: left.pop(0))
+@pytest.fixture(autouse=True)
+def _every_knock_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    for end in "clients", "servers":
+        monkeypatch.setattr(resets, f"knock_at_{end}", lambda _: Knocks())
+
+
+async def told_of(connections: list[Connection]) -> list[str]:
+    told: list[str] = []
     sender = resets.Resets(told.append)
     async with running(sender.run):
-        sender.note([CUT], is_complete=True)
-        assert sender.send() == {ServiceKey.tcp("11.0.0.1", 80)}
-        await trio.sleep(10)
-    assert (left, [text.rpartition(": ")[2] for text in told]) == ([], reported)
+        sender.reset(connections)
+        await trio.sleep(60)
+    return told
+
+
+@pytest.mark.parametrize(
+    ("errors", "reported"),
+    [(["", "gone", "gone"], []), (["denied", "gone", ""], []), (["denied", "gone", "gone"], ["denied (1)"])],
+)
+@on_virtual_clock
+async def test_only_a_connection_that_every_round_has_missed_is_reported(
+    monkeypatch: pytest.MonkeyPatch, errors: list[str], reported: list[str]
+) -> None:
+    left = list(errors)
+    monkeypatch.setattr(resets, "knock_at_clients", lambda _: Knocks({CUT: error} if (error := left.pop(0)) else {}))
+    assert [text.rpartition(": ")[2] for text in await told_of([CUT])] == reported
+    assert not left
+
+
+@on_virtual_clock
+async def test_rounds_go_on_while_they_bring_answers_and_the_rest_is_counted_by_cause(monkeypatch: pytest.MonkeyPatch) -> None:
+    cut = [replace(CUT, client_port=port) for port in range(10)]
+    causes = dict(zip(cut, ["no route", "silent", "silent", *["later"] * 7], strict=True))
+
+    def knock(_connections: Sequence[Connection]) -> Knocks:
+        if "later" in causes.values():
+            causes.popitem()
+        return Knocks(dict(causes))
+
+    monkeypatch.setattr(resets, "knock_at_servers", knock)
+    assert await told_of(cut) == [
+        "3 of 10 connections that were cut got no reset at the server, which may keep the session: silent (2); no route (1)"
+    ]
 
 
 @on_virtual_clock
 async def test_a_first_round_does_not_wait_for_the_rounds_of_earlier_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     times: list[float] = []
 
-    def knock(_connections: Sequence[Connection]) -> str:
+    def knock(_connections: Sequence[Connection]) -> Knocks:
         times.append(trio.current_time())
-        return ""
+        return Knocks()
 
     monkeypatch.setattr(resets, "knock_at_clients", knock)
     sender = resets.Resets(pytest.fail)
@@ -59,9 +90,8 @@ def test_an_incomplete_search_is_reported_once() -> None:
 
 
 @on_virtual_clock
-async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way() -> None:
     """That sync may withdraw the address from which they are sent."""
-    monkeypatch.setattr(resets, "knock_at_clients", lambda _: "")
     sender = resets.Resets(pytest.fail)
     async with running(sender.run):
         for wait in (sender.wait_for_first_round, partial(trio.sleep, 10)):
@@ -77,7 +107,7 @@ async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way(mo
 async def test_a_connection_that_was_opening_is_reset_only_in_the_last_round(monkeypatch):
     opening, knocked = replace(CUT, client_port=4712, state="SYN_RECV"), []
     for end in "clients", "servers":
-        monkeypatch.setattr(resets, f"knock_at_{end}", lambda some, end=end: knocked.append((end, len(some))) or "")
+        monkeypatch.setattr(resets, f"knock_at_{end}", lambda some, end=end: knocked.append((end, len(some))) or Knocks())
     sender = resets.Resets(pytest.fail)
     async with running(sender.run):
         sender.note([CUT, opening], is_complete=True)

@@ -87,13 +87,15 @@ def test_a_check_is_looked_up_and_extended_by_its_original_tuple(family):
 
 
 @pytest.mark.parametrize(("family", "address_type"), [(IPV4, 1), (IPV6, 4)])
-def test_a_translation_is_a_new_entry_with_another_source_and_a_fixed_timeout(family, address_type):
+def test_a_translation_is_a_new_entry_with_other_ends_and_a_fixed_timeout(family, address_type):
     """The numbers are those of ``nfnetlink_conntrack.h`` and ``nf_conntrack_common.h``."""
     client, seen_as, server = PLACES[family]
-    request = nfnetlink.add_translation(client, server, seen_as, 5)
+    decoy = server[0], 1024
+    request = nfnetlink.add_translation(client, decoy, seen_as, server, 5)
     assert struct.unpack_from("=4xHH8xB", request) == (0x100, 0x605, family)  # REQUEST, ACK, EXCL and CREATE
-    assert request[20:].startswith(a_tuple(1, client, server) + a_tuple(2, server, client))
+    assert request[20:].startswith(a_tuple(1, client, decoy) + a_tuple(2, decoy, client))
     found = attributes(request[20:])
-    port = attribute(3 | NESTED, attribute(1, seen_as[1].to_bytes(2)))
-    assert found[6] == attribute(address_type, ip_address(seen_as[0]).packed) + port
+    for kind, (address, port) in (6, seen_as), (13, server):
+        ports = attribute(3 | NESTED, attribute(1, port.to_bytes(2)))
+        assert found[kind] == attribute(address_type, ip_address(address).packed) + ports
     assert (int.from_bytes(found[7]), int.from_bytes(found[3])) == (5, 0x408)  # IPS_FIXED_TIMEOUT and IPS_CONFIRMED
