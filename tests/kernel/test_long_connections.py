@@ -161,8 +161,9 @@ def test_a_cut_of_two_hosts_leaves_none_at_the_drained_server_and_breaks_no_othe
     assert "500 TCP connections were cut" in done.stderr
     until(lambda: not any(is_open(end) for pair in cut for end in pair), "both ends are reset")
     assert all(works(*pair) for pair in kept)
-    with pytest.raises(ConnectionRefusedError):
-        site.connect(HOST, 4, 80, drained)
+    # Linux may report the refusal and still repeat the SYN a second later, which the undrained server would accept.
+    with site.host.socket(HOST, 4) as refused, pytest.raises(ConnectionRefusedError):
+        refused.connect((VIPS[4], 80))
 
     assert site.minuteman("undrain", "backend", f"{drained}:{PORT}").returncode == os.EX_OK
     again = site.connect(HOST, 4, 80, drained)
