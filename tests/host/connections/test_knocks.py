@@ -109,7 +109,7 @@ def test_a_connection_that_has_taken_the_clients_port_is_left_alone(stack, addre
 
 def test_a_connection_from_the_port_of_a_knock_is_not_translated(stack):
     server = Server(stack)
-    connection, _ = server.forgotten(20_000)
+    connection = Connection("TCP", "10.0.0.9", 4711, "11.0.0.1", 80, *server.place, "", 0, seen_as=(HERE, 20_000))
     nft(RULES + "add rule inet test filter tcp sport 20000 drop")
     set_sysctl("ip_local_port_range", "40000 40000")
     knock_at_servers([connection])
