@@ -224,7 +224,6 @@ def test_a_host_reaches_its_own_containers_or_says_why_not(tmp_path):
         client = site.clients[0]
         client.prefix = engine.inside
         client.configure("client", **client_role(site.server.address, driver="docker")["client"])
-        client.configure("plugin", docker={"config": {"gc": {"image": False}}})
         site.start()
         for name, address_mode in ("mapped", "host"), ("inner", "driver"):
             site.server.ask("POST", "jobs", in_docker(name, address_mode))
