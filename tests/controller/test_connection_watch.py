@@ -19,6 +19,7 @@ from pyminuteman import Destination, IPVSTable, Scope, Service
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.outcomes import OutcomesReading
+from pyminuteman.controller.own_connections import OwnConnection, OwnConnections
 from pyminuteman.ipvs.errors import KernelError, kernel_error
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.ipvs.tcp_metrics import TCPMetric
@@ -63,6 +64,15 @@ class Scripted:
 def counts(watch: ConnectionWatch) -> tuple[int, int, int] | None:
     row = watch.reading.backends.get((WEB, ONE))
     return None if row is None else (row.opened, row.failed, row.undecided)
+
+
+@pytest.mark.trio
+async def test_a_self_test_is_not_counted() -> None:
+    own = OwnConnections()
+    own.add(OwnConnection(2, WEB.address, WEB.port), trio.current_time())
+    watch = ConnectionWatch(Scripted(line(1), line(2)), own=own)
+    await watch.look()
+    assert counts(watch) == (1, 0, 0)
 
 
 @pytest.mark.trio

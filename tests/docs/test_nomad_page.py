@@ -241,5 +241,9 @@ def test_a_host_reaches_its_own_containers_or_says_why_not(tmp_path):
             if has_proxy:
                 until(lambda: answer(own, "mapped") == "mapped")
             else:
-                until(lambda: Reason.NO_DOCKER_PROXY in str(site.cluster.ask(own, "/v1/status")["problems"]))
+                until(
+                    lambda: any(
+                        Reason.NO_DOCKER_PROXY in row["text"] for row in site.cluster.ask(own, "/v1/status")["problems"]
+                    )
+                )
                 assert "Refused" in answer(own, "mapped")

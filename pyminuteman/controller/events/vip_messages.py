@@ -1,6 +1,7 @@
 """Builds the events about VIPs and their backends, by comparing two desired states. Pure.
 
 1. The beginning of a failure is a warning. Another reason for the same failure is not, and neither is a drain.
+   The stages of a recovery are no events at all, because they would read like a new failure.
 2. A source that leaves a VIP without backends causes a warning too.
 3. Texts are built only when somebody reads them.
 """
@@ -21,7 +22,7 @@ from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Exclusion, FailedOpen, Reason, Resolution
 from pyminuteman.vips.shown import with_title
 from pyminuteman.vips.table.desired import DesiredState
-from pyminuteman.vips.table.failures import count_working, failing
+from pyminuteman.vips.table.failures import count_working, failing, is_failure
 from pyminuteman.vips.table.sorted_map import differing
 
 Why = Callable[[VIPKey, BackendKey, Reason], str]
@@ -169,6 +170,8 @@ class VIPReports:
             )  # its check failed before, as intended
             if known is not None and known.reason is exclusion.reason and not was_replica:
                 continue
+            if known is not None and backend not in begun and _is_recovering(known, exclusion):
+                continue
             is_warning = backend in begun and not awaits_primary
             if has_worked and not working:  # even a stop is news if it is that of the last backend
                 is_warning |= exclusion.has_other_role or exclusion.reason in _FROM_THE_SOURCE
@@ -194,6 +197,13 @@ class VIPReports:
             elif was[backend].reason is Reason.UNCHECKED:
                 change = change._replace(how="is new, and now takes connections")
             yield Report("backend_in", vip.key, change.describe, level, change)
+
+
+def _is_recovering(before: Exclusion, after: Exclusion) -> bool:
+    """Whether a failed backend only has this host's probes left to pass. If it loses its connections, that is news."""
+    if not is_failure(before) or (before.held and not after.held):
+        return False
+    return after.reason is Reason.WAITING or (before.reason, after.reason) == (Reason.UNHEALTHY, Reason.EJECTED)
 
 
 def _awaits_primary(resolution: Resolution) -> bool:

@@ -24,6 +24,7 @@ from pyminuteman.addresses import Endpoint, address_family
 from pyminuteman.controller.floating.peers import SERVICES_MAX
 from pyminuteman.controller.floating.services import FloatingService
 from pyminuteman.controller.neighbours import answers_on_link
+from pyminuteman.controller.own_connections import OwnConnection, OwnConnections
 from pyminuteman.ipvs import Protocol, ServiceKey
 
 _CONNECT_SECONDS: Final = 1.5
@@ -44,7 +45,8 @@ class _Answer(IntEnum):
 class SelfTests:
     """The self-tests of one node. For use in one trio loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, own: OwnConnections) -> None:
+        self._own = own
         self._doubted: Mapping[ServiceKey, Sequence[Endpoint]] = {}
         self._answers: dict[ServiceKey, _Answer] = {}
         self._pause_seconds = _PAUSE_SECONDS
@@ -81,7 +83,7 @@ class SelfTests:
         if routed_backends:
             answer = await _best_of(routed_backends)
         else:
-            answer = await _connect(Endpoint(key.address, key.port), if_refused=_Answer.NONE)
+            answer = await _connect(Endpoint(key.address, key.port), if_refused=_Answer.NONE, own=self._own)
         if answer is not _Answer.NOT_TRIED:
             self._answers[key] = answer
 
@@ -104,12 +106,18 @@ async def _best_of(backends: Sequence[Endpoint]) -> _Answer:
     return max(answers)
 
 
-async def _connect(place: Endpoint, *, if_refused: _Answer) -> _Answer:
+async def _connect(place: Endpoint, *, if_refused: _Answer, own: OwnConnections | None = None) -> _Answer:
     try:
         client = trio.socket.socket(address_family(place.address), socket.SOCK_STREAM)
     except OSError:
         return _Answer.NOT_TRIED
     with client, suppress(OSError), trio.move_on_after(_CONNECT_SECONDS):
+        if own is not None:
+            try:
+                await client.bind(("", 0))
+            except OSError:
+                return _Answer.NOT_TRIED
+            own.add(OwnConnection(client.getsockname()[1], place.address, place.port), trio.current_time())
         try:
             await client.connect((place.address, place.port))
         except ConnectionRefusedError:

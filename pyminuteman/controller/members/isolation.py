@@ -5,16 +5,18 @@ Peers are expected if contacts are configured or members were known; not on a cl
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from math import inf
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate
-from pyminuteman.addresses import Contact
+from pyminuteman.addresses import Contact, NodeId
 from pyminuteman.membership import Member, MemberStatus, Record
 
 GRACE_SECONDS: Final = 5.0
 """Shorter isolation is not reported: joining at startup, or again after a partition, takes a second or two."""
+RESTART_SECONDS: Final = 120.0
+"""A member that has announced its restart, or its host's, may be silent for so long before that is taken for isolation."""
 _HEARD: Final = frozenset({MemberStatus.ALIVE, MemberStatus.SUSPECT})
 _MAX_NAMES: Final = 5
 _DAY_SECONDS: Final = 86_400
@@ -36,15 +38,18 @@ def isolation(
     started_at: float,
     now: float,
     wall: float = inf,
+    restarting: Container[NodeId] = (),
 ) -> str:
     """The likely reason for this node's isolation; empty if it is not isolated, or only briefly.
 
     ``members`` excludes this node, and ``metrics`` are the membership's. Times are on the clock of :attr:`Member.since`,
-    except for ``wall``, which is in seconds of the epoch.
+    except for ``wall``, which is in seconds of the epoch. ``restarting`` has the nodes that have announced a restart.
     """
     if any(member.status in _HEARD for member in members):
         return ""
     if now - max([started_at, *(member.since for member in members)]) < GRACE_SECONDS:
+        return ""
+    if any(member.record.id in restarting and now - member.since < RESTART_SECONDS for member in members):
         return ""
     left = {member.record.endpoint for member in members if member.status is MemberStatus.LEFT}
     lost = sorted(member.record.name for member in members if member.status is not MemberStatus.LEFT)
@@ -54,6 +59,8 @@ def isolation(
     parts = [f"no other member answers (lost: {abbreviate(lost, _MAX_NAMES)})" if lost else "no other node answers"]
     if tried:
         parts.append(f"contacts that were tried: {abbreviate(tried, _MAX_NAMES)}")
+    if stopped := sorted(member.record.name for member in members if member.record.id in restarting):
+        parts.append(f"the daemon on {abbreviate(stopped, _MAX_NAMES)} was stopped, so start it if it is not running")
     clues = [f"{metrics[name]:.0f} received datagrams {text}" for name, text in _CLUES if metrics.get(name)]
     if me.epoch > wall + _DAY_SECONDS:
         clues.append(

@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import address_family
 from pyminuteman.controller.backends.states import BackendStates, is_watched
+from pyminuteman.controller.own_connections import OwnConnection
 from pyminuteman.controller.refusals import NO_REFUSALS, Refusals
 from pyminuteman.controller.second_chance.nudges import WAIT_SECONDS, Nudges
 from pyminuteman.controller.second_chance.withdrawals import Withdrawals, about_to_lose
@@ -125,6 +126,8 @@ class Chances:
         if attempt in self._turned_away:  # a client of IPv6 takes only the second error for final
             return
         self._turned_away.append(attempt)
+        if self._states.own_connections.has(OwnConnection(attempt.client[1], *attempt.server), now):
+            return
         if (key := self.services.get(attempt.server)) is not None:
             self.refusals[key] = Refusals(self.refusals.get(key, NO_REFUSALS).total + 1, now)
 

@@ -233,8 +233,9 @@ def make_interfaces(request: Request, host: Host, loop: Loop) -> Interfaces:
     """Make the status and the commands. Each part beside the loop gives the status its figures and problems here."""
     config, runner, names = request.config, loop.runner, loop.names
     configurator = Configurator(config, runner, runner.parts.builder.set_policy, request.readers)
+    states = runner.prober.states
     connections = ConnectionWatch(
-        host.connection_reader, round_trips=runner.round_trips, refusing=partial(refusing, runner.prober.states)
+        host.connection_reader, round_trips=runner.round_trips, refusing=partial(refusing, states), own=states.own_connections
     )
     notices = Notices(runner.membership, configurator, host.journal)
     common = CommonSettings(runner.membership, config)

@@ -48,7 +48,7 @@ class FloatingAddresses:
         self._keeper, self._runner, self._setup = keeper, runner, setup
         self._addresses = addresses = setup.settings.floating
         self._peers = {address: Peers() for address in addresses}
-        self._self_tests, self._firewall = SelfTests(), FirewallWatch()
+        self._self_tests, self._firewall = SelfTests(runner.prober.states.own_connections), FirewallWatch()
         self._views: list[View] = []
         self._entries: dict[str, bytes] = {}
         self._desired: tuple[DesiredState | None, dict[ServiceKey, FloatingService]] = None, {}

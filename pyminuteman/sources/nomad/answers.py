@@ -151,7 +151,8 @@ def _report(allocation: Any) -> Report:
 
 def _port(port: Any) -> Port:
     number, to = int(port.get("Value", 0)), int(port.get("To", 0))
-    return Port(_text(port.get("Label", "")), _text(port.get("HostIP", "")), number, to if to > 0 else number)  # -1 is the host's too
+    inside = to if to > 0 else number  # -1 means the host's port too
+    return Port(_text(port.get("Label", "")), _text(port.get("HostIP", "")), number, inside)
 
 
 def _inner(group: Any, network: str) -> Iterator[tuple[str, bool]]:
@@ -186,7 +187,8 @@ def read_versions(answer: Any) -> dict[str, int]:
 
 def read_job(answer: Any) -> frozenset[tuple[str, str]]:
     """The services that a job should run, each with one of its ``minuteman.`` tags."""
-    if answer.get("Stop") or answer["Status"] == "dead":
+    # A service that Nomad has given up on is dead too, but nobody has stopped it.
+    if answer.get("Stop") or (answer["Status"] == "dead" and answer.get("Type") in {"batch", "sysbatch"}):
         return frozenset()
     return frozenset(
         (_text(block["Name"]), tag)

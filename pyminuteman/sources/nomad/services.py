@@ -5,7 +5,9 @@
    If it was its VIP's last and its service has others, it first stays in use for a moment: a canary may be about to follow it.
 2. The instances of a lost client may still work. They stay while their VIP has no others, for at most five minutes.
 3. Nomad does not list a service without instances. Its VIPs stay for those five minutes too, so that no rival takes them.
-4. Another service of the namespace gets a VIP at once if the job that had it is gone, or no longer asks for it.
+   They stay longer while their job asks for them, so that its clients are refused and counted.
+4. Another service of the namespace gets a VIP at once if the job that had it no longer asks for it, and otherwise after those
+   five minutes.
 5. A namespace is the principal, and the framework ``NAMESPACE.nomad``. No namespace has a dot, so no job can spell another's.
 """
 
@@ -22,9 +24,11 @@ from pyminuteman.sources.nomad.allocations import Allocations, Endpoint
 from pyminuteman.sources.nomad.answers import Allocation, Registration, Service
 from pyminuteman.sources.tagged_services import Instance, assemble
 from pyminuteman.sources.tags import claimed_key, is_claim
-from pyminuteman.vips.model import VIP
+from pyminuteman.vips.model import VIP, VIPKey
 
 KEPT_SECONDS: Final = 300.0
+_REVIEW_SECONDS: Final = 60.0
+"""A VIP's job is asked so long before the VIP would go. The source's blocking query ends more often."""
 _HANDOVER_SECONDS: Final = 5.0
 """At a promotion, one client stops the old instances and another changes the canary's tags, in any order."""
 _HALTED_SECONDS: Final = 2.0
@@ -57,9 +61,11 @@ class _Gone:
     """With the claim of its place, and no other."""
     is_stopped: bool
     since: float
+    kept_until: float
+    review_at: float
     halted_at: float = inf
     is_wanted: bool = False
-    """Whether its job still asks for the VIP. That is found out only if another service waits for it."""
+    """Whether its job still asks for the VIP. That is found out if another service waits for it, and at ``review_at``."""
 
 
 class Services:
@@ -99,11 +105,11 @@ class Services:
         """Take in some services. ``allocations`` has those of :meth:`to_ask` that could be read."""
         before = self.registrations, self._inhabited
         inhabited = (self._inhabited - reading.keys()) | {service for service, rows in reading.items() if rows}
-        reading = _claiming(reading)
+        reading, kept_until = _claiming(reading), now + KEPT_SECONDS
         for place, row in self._vanished(reading):
             tags = frozenset(tag for tag in row.tags if tag == place.claim or not is_claim(tag))
             is_stopped = row.allocation in allocations and not allocations[row.allocation].report.is_lost
-            gone = self._gone[place] = _Gone(row._replace(tags=tags), is_stopped, now)
+            gone = self._gone[place] = _Gone(row._replace(tags=tags), is_stopped, now, kept_until, kept_until - _REVIEW_SECONDS)
             if self.allocations.is_starting(row.allocation):  # it has never been a backend, and must not become one now
                 gone.is_stopped, gone.halted_at = True, now
         self.registrations = {service: rows for service, rows in {**self.registrations, **reading}.items() if rows}
@@ -135,12 +141,25 @@ class Services:
             if claimants.get((place.service.namespace, place.claim), set()) - {place.service}
         }
 
+    def jobs_to_ask(self, now: float) -> set[Job]:
+        """The jobs that :meth:`update_jobs` needs."""
+        due = {Job(place.service.namespace, gone.row.job) for place, gone in self._gone.items() if now >= gone.review_at}
+        return due | self.challenged()
+
     def update_jobs(self, jobs: Mapping[Job, Container[tuple[str, str]]], now: float) -> None:
-        """Take in the jobs of :meth:`challenged`, each with the services and tags that it should run."""
+        """Take in some jobs, each with the services and tags that it should run."""
         for place, gone in self._gone.items():
-            is_wanted = (place.service.name, place.claim) in jobs.get(Job(place.service.namespace, gone.row.job), ())
+            wanted = jobs.get(Job(place.service.namespace, gone.row.job))
+            if wanted is None:
+                continue
+            is_wanted = (place.service.name, place.claim) in wanted
             if is_wanted != gone.is_wanted:
                 gone.is_wanted, self.due = is_wanted, now
+            if now < gone.review_at:
+                continue
+            gone.review_at = inf
+            if is_wanted:
+                gone.kept_until, gone.review_at = now + KEPT_SECONDS, now + KEPT_SECONDS - _REVIEW_SECONDS
 
     def state(self, now: float) -> SourceState:
         if now < self.due and self._changes_seen == self.allocations.changes:
@@ -187,6 +206,7 @@ class Services:
         taken = {(place.service, place.claim, endpoint.address, endpoint.port) for place, endpoint in working.items()}
         served = {(place.service, place.claim) for place in working}
         in_namespace = {(service.namespace, claim) for service, claim in served}
+        in_use = set(map(_key_of, working))
         stopping = sum(gone.is_stopped and now < gone.since + _MANY_HALTED_SECONDS for gone in self._gone.values())
         halted_seconds = _MANY_HALTED_SECONDS if stopping > max(1, len(working)) else _HALTED_SECONDS
         kept: list[tuple[_Place, Instance | None]] = []
@@ -200,6 +220,9 @@ class Services:
             at = place.service, place.claim, *((place.address, place.port) if listed is None else (listed.address, listed.port))
             if at in taken or has_moved:
                 until = now
+            elif now >= gone.since + KEPT_SECONDS:
+                listed, until = None, now if _key_of(place) in in_use else gone.kept_until
+                in_use.add(_key_of(place))  # one place is enough to keep it
             elif not gone.is_stopped:
                 until = now if has_successor else gone.since + KEPT_SECONDS
             elif may_get_successor and gone.halted_at == inf and now < gone.since + _HANDOVER_SECONDS:
@@ -220,6 +243,10 @@ class Services:
         return kept[::-1]
 
 
+def _key_of(place: _Place) -> VIPKey | None:
+    return _claimed(place.claim, place.service.namespace)
+
+
 def _claiming(reading: Reading) -> Reading:
     return {service: tuple(row for row in rows if any(map(is_claim, row.tags))) for service, rows in reading.items()}
 
@@ -234,18 +261,17 @@ def _instance(service: Service, row: Registration, endpoint: Endpoint) -> Instan
 
 
 def _places(service: Service, rows: Iterable[Registration]) -> dict[_Place, Registration]:
-    claims = ((row, tag) for row in rows for tag in row.tags if _names_a_vip(tag))
+    claims = ((row, tag) for row in rows for tag in row.tags if _claimed(tag, service.namespace))
     return {_Place(service, tag, row.allocation, row.address, row.port): row for row, tag in claims}
 
 
 @lru_cache(maxsize=1 << 16)
-def _names_a_vip(tag: str) -> bool:
-    """A tag with a mistake is not kept, or its problem would outlast its correction."""
+def _claimed(tag: str, namespace: str) -> VIPKey | None:
+    """None for a tag with a mistake. That is not kept, or its problem would outlast its correction."""
     try:
-        claimed_key(tag)
+        return claimed_key(tag, _framework(namespace))
     except SourceError:
-        return False
-    return True
+        return None
 
 
 def _namespace(service: str) -> str:

@@ -243,8 +243,9 @@ class _Run:
             except (HttpError, SourceError) as error:  # without an answer about it, the job counts as gone
                 if isinstance(error, HttpError) and error.status is None:
                     raise
+                jobs[job] = frozenset()
 
-        await _for_each(self._services.challenged(), read_job)
+        await _for_each(self._services.jobs_to_ask(trio.current_time()), read_job)
         self._services.update_jobs(jobs, trio.current_time())
 
     def _state(self) -> SourceState:

@@ -11,6 +11,7 @@ from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status.snapshot import Observation, RunnerStatus
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
+from pyminuteman.membership import MemberStatus
 from pyminuteman.views.problems.wording import LISTED_MAX, Found, rest
 
 KERNEL_STATES: Final = ("waiting", "running", "held", "failing")
@@ -89,7 +90,8 @@ def _kept(kept: Sequence[Kept]) -> str:
 
 def of_parts(observation: Observation) -> Found:
     """Problems of the store, the sources and the host, and those that other parts have reported."""
-    if observation.store.problem and not (observation.isolation and observation.store.problem in {NOT_COMPARED, NO_NEIGHBOUR}):
+    is_alone = observation.isolation or any(member.status is MemberStatus.UNHEARD for member in observation.members.values())
+    if observation.store.problem and not (is_alone and observation.store.problem in {NOT_COMPARED, NO_NEIGHBOUR}):
         yield "store", observation.store.problem
     for runner in observation.runners:
         yield from _of_source(runner)

@@ -1,7 +1,7 @@
 """The desired table: computes this host's IPVS services from claims, addresses and reachability. Pure.
 
-1. The result depends on the current inputs, not on their order of arrival. Only :attr:`DesiredState.dismissed` and slow starts
-   have a memory.
+1. The result depends on the current inputs, not on their order of arrival. Only :attr:`DesiredState.dismissed`, slow starts
+   and the address families of a name without backends have a memory.
 2. :meth:`DesiredTable.refresh` resolves only VIPs affected by a change. The others keep their tuple objects, which
    :meth:`pyminuteman.ipvs.IPVSTable.converge` recognises as already packed.
 3. No claim makes it raise: anything that the kernel cannot hold is left out, with a reason.
@@ -19,6 +19,7 @@ from collections.abc import (
     Sequence,
 )
 from dataclasses import replace
+from functools import cache, partial
 from itertools import chain
 from math import inf
 from operator import is_
@@ -415,13 +416,7 @@ class DesiredTable:
         names = self._book.take_changed()
         for name in names:
             self._dirty.update(self._named.vips_of(name))
-        if self._proxied and self.lacks_docker_proxy() != self._lacked_docker_proxy:
-            self._lacked_docker_proxy = not self._lacked_docker_proxy
-            self._dirty |= self._proxied
-        conditions = Conditions(
-            self._reach_of, self.own_addresses, self._adjustments, self._near, self._failure_orders, self._lacked_docker_proxy
-        )
-        here = self.here
+        conditions, here = self._conditions(), self.here
         changes: dict[VIPKey, Resolution | None] = dict.fromkeys(self._gone)
         for key in self._dirty:
             before, vip = self._resolutions.get(key), self._vips[key]
@@ -449,6 +444,23 @@ class DesiredTable:
         self._has_refreshed = True
         self._state = self._compose()
         return self._state
+
+    def _conditions(self) -> Conditions:
+        """Those of this refresh. The VIPs for which they have changed are resolved again."""
+        if self._proxied and self.lacks_docker_proxy() != self._lacked_docker_proxy:
+            self._lacked_docker_proxy = not self._lacked_docker_proxy
+            self._dirty |= self._proxied
+        for name in {key.host for key in self._dirty if isinstance(key.host, VIPName)}:  # its families may have changed
+            self._dirty.update(key for key in self._named.vips_of(name) if not self._vips[key].backends)
+        return Conditions(
+            self._reach_of,
+            self.own_addresses,
+            self._adjustments,
+            self._near,
+            self._failure_orders,
+            self._lacked_docker_proxy,
+            cache(partial(self._named.empty_families, vips=self._vips, own_addresses=self.own_addresses)),
+        )
 
     def _note_failures(self, before: VIP, vip: VIP) -> None:
         if order := order_after(self._failure_orders.pop(vip.key, {}), before, vip, self._slow_starts.now or 0.0):

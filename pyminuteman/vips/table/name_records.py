@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
+from pyminuteman.addresses import IPV4, address_family
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.model import VIPKey, VIPName
+from pyminuteman.vips.model import VIP, VIPKey, VIPName
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.table.sorted_map import SortedMap
 
@@ -17,7 +18,7 @@ class NameRecord:
     """The DNS data of a named VIP.
 
     Attributes:
-        addresses: One per family in which it has a service, IPv4 first; none without backends.
+        addresses: One per family in which it has a service, IPv4 first.
         ports: Its protocols and ports, sorted.
     """
 
@@ -53,6 +54,17 @@ class NamedVIPs:
 
     def vips_of(self, name: VIPName) -> Collection[VIPKey]:
         return self._by_name.get(name, ())
+
+    def empty_families(self, name: VIPName, vips: Mapping[VIPKey, VIP], own_addresses: Iterable[str]) -> set[int]:
+        """The families in which those of a name's VIPs that have no backends refuse their clients.
+
+        These are the families of the name's other backends, so that no address is added at which its other ports do not
+        answer. Without any, the name keeps the addresses that it has, or else gets one in this node's own family.
+        """
+        if families := {backend.family for key in self.vips_of(name) for backend in vips[key].backends}:
+            return families
+        record = self.records.get(self._dns_names.get(name, ""), NameRecord())
+        return set(map(address_family, record.addresses)) or {min(map(address_family, own_addresses), default=IPV4)}
 
     def update(self, names: Collection[VIPName], resolutions: Mapping[VIPKey, Resolution]) -> None:
         """Update the records of these names, removals first, since a DNS name may pass from one VIP name to another."""

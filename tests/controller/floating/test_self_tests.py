@@ -10,6 +10,7 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.floating import self_tests
 from pyminuteman.controller.floating.services import FloatingService
+from pyminuteman.controller.own_connections import OwnConnection, OwnConnections
 from pyminuteman.host.interfaces import gateways
 from pyminuteman.ipvs import ServiceKey
 
@@ -30,7 +31,7 @@ WEB = ServiceKey.tcp("192.0.2.10", 80)
 )
 async def test_a_refusal_shows_only_that_another_host_is_there(monkeypatch, address, listens, has_working_backend, expected):
     monkeypatch.setattr(gateways, "next_hop", lambda _address: (None, None))
-    tests = self_tests.SelfTests()
+    tests = self_tests.SelfTests(OwnConnections())
     with socket.socket() as server:
         server.bind((address, 0))
         if listens:
@@ -50,3 +51,21 @@ async def test_a_refusal_shows_only_that_another_host_is_there(monkeypatch, addr
             await tried.wait()
             nursery.cancel_scope.cancel()
     assert tests.judge(doubted, 2) == expected
+
+
+async def test_a_connection_to_a_vip_is_known_as_our_own_before_it_arrives_and_while_the_kernel_lists_it():
+    own = OwnConnections()
+    tests = self_tests.SelfTests(own)
+    with trio.socket.socket() as server:
+        await server.bind(("127.0.0.1", 0))
+        server.listen()
+        tests.judge({ServiceKey.tcp(*server.getsockname()): FloatingService(True, frozenset())}, 2)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(tests.run)
+            accepted, (_, port) = await server.accept()
+            accepted.close()
+            nursery.cancel_scope.cancel()
+        connection, now = OwnConnection(port, *server.getsockname()), trio.current_time()
+    assert (own.all(now), own.all(now + 130)) == ({connection}, set())
+    own.add(connection._replace(local_port=1), now + 130)
+    assert not own.has(connection, now)

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.members.isolation import GRACE_SECONDS, isolation
+from pyminuteman.controller.members.isolation import GRACE_SECONDS, RESTART_SECONDS, isolation
 from pyminuteman.controller.members.roster import Roster
 from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.controller.status.snapshot import StoreSummary
@@ -52,6 +52,16 @@ def test_isolation_names_lost_members_after_the_grace_period() -> None:
     assert told(*lost) == ""
     text = told(*lost, now=105.0)
     assert text.startswith("no other member answers (lost: web2, web3, web4, web5, web6 and 2 more); nothing has arrived")
+
+
+def test_a_member_that_has_announced_its_restart_is_waited_for() -> None:
+    other = member(2, MemberStatus.UNHEARD, 100.0)
+    early, late = (
+        isolation(ME, [other], (), {}, started_at=0.0, now=now, restarting={other.record.id})
+        for now in (99 + RESTART_SECONDS, 100 + RESTART_SECONDS)
+    )
+    assert early == ""
+    assert "the daemon on web2 was stopped" in late
 
 
 @pytest.mark.parametrize(
@@ -106,7 +116,8 @@ async def test_isolation_is_reported_once_per_occurrence(autojump_clock: MockClo
     events, members = EventLog(), [member(2, MemberStatus.UNHEARD)]
     membership = SimpleNamespace(me=ME, contacts=(), metrics=dict)
     departures = SimpleNamespace(roster=lambda: Roster(listed={member.record.id: member for member in members}))
-    node: Any = SimpleNamespace(membership=membership, departures=departures, started_at=0.0)
+    store = SimpleNamespace(get_all=lambda _key: {})
+    node: Any = SimpleNamespace(membership=membership, departures=departures, store=store, started_at=0.0)
     status = StatusReader(runner=node, cluster="", engine="", zone="")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch_isolation, status.isolation, events)

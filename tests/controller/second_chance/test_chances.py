@@ -9,6 +9,7 @@ import pytest
 
 from pyminuteman.controller.backends.probes.schedule import AWAITED_PER_SECOND
 from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.own_connections import OwnConnection
 from pyminuteman.controller.second_chance import nudges
 from pyminuteman.controller.second_chance.chances import CHANCES_MAX, HOLD_SECONDS, Chances
 from pyminuteman.health.monitor import Health
@@ -378,3 +379,10 @@ def test_a_connection_that_ipvs_turns_away_counts_once_and_only_for_a_known_vip(
     assert chances.refusals == {WEB: (1, 1.0)}
     chances.turned_away(Attempt(("10.9.9.9", 1001), VIP_PLACE), 4.0)
     assert chances.refusals == {WEB: (2, 4.0)}
+
+
+def test_a_self_test_that_ipvs_turns_away_is_no_client() -> None:
+    chances = Kernel(web()).chances
+    chances._states.own_connections.add(OwnConnection(CLIENT[1], *VIP_PLACE), 1.0)
+    chances.turned_away(Attempt(CLIENT, VIP_PLACE), 1.0)
+    assert not chances.refusals

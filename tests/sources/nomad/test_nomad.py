@@ -313,6 +313,21 @@ def test_a_copied_job_gets_the_vip_only_when_the_job_that_has_it_is_gone(nomad, 
     reader.has({"web@default.nomad": nomad.endpoints("copy")})
 
 
+def test_a_job_that_has_died_for_good_keeps_its_vip_until_it_is_stopped(nomad, read, monkeypatch):
+    monkeypatch.setattr(services, "KEPT_SECONDS", 0.5)
+    monkeypatch.setattr(services, "_REVIEW_SECONDS", 0.5)
+    nomad.run("web", WEB)
+    reader = read()
+    reader.has({"web@default.nomad": nomad.endpoints("web")})
+    nomad.fail("web")
+    reader.has({"web@default.nomad": set()})
+    queries = reader.status.counters["queries"]
+    until(lambda: reader.status.counters["queries"] > queries + 20)  # they take several times as long as it is kept
+    assert all(state.vips for state in reader.states)
+    nomad.stop("web")
+    reader.has({})
+
+
 def test_a_canary_without_our_tag_leaves_the_vip_a_backend_throughout_its_promotion(nomad, read, monkeypatch):
     monkeypatch.setattr(services, "_HANDOVER_SECONDS", PATIENCE_SECONDS)
     nomad.run("web", WEB)

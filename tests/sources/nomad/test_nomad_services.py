@@ -58,6 +58,17 @@ def test_a_stop_of_most_instances_is_shown_for_longer_and_their_vip_stays_for_fi
     assert [weights(services, now) for now in (39, 40, 309, 310)] == [{"web": {1: 0, 2: 0}}, {"web": {}}, {"web": {}}, {}]
 
 
+def test_a_job_that_has_died_keeps_its_vip_for_as_long_as_it_asks_for_it(services):
+    def after(now, wanted):
+        services.update_jobs(dict.fromkeys(services.jobs_to_ask(now), wanted), now)
+        return weights(services, now)
+
+    tell(services, 10, {WEB: []})
+    assert not services.jobs_to_ask(200)
+    assert all(after(now, {("web", PRODUCTION)}) == {"web": {}} for now in range(45, 3600, 45))
+    assert [after(now, ()) for now in range(3600, 3950, 45)][-1] == {}
+
+
 def test_lost_instances_stay_only_while_they_are_the_last(services):
     assert tell(services, 10, {WEB: [row(2)]}, a1=LOST) == {"web": {2: 1}}
     assert tell(services, 11, {WEB: [row(9, CANARY)]}, a2=LOST) == {"web": {2: 1}, "canary": {9: 1}}

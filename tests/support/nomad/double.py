@@ -103,6 +103,11 @@ class NomadDouble:
         """Its instances stop, and Nomad finds no host for their successors."""
         self._replace([row for row in self.rows if row["JobID"] == job], [])
 
+    def fail(self, job: str) -> None:
+        """Its task fails, and Nomad gives up on it."""
+        self.jobs["default", job] |= {"Status": "dead", "Type": "service"}
+        self.stall(job)
+
     def run_canary(self, job: str, tags: list[str]) -> None:
         self._replace([], [self.row(job, job, tags, next(self._ports))])
 

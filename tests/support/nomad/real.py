@@ -245,6 +245,14 @@ class RealNomad:
         self._server.ask("POST", f"allocation/{self._allocation_of(job)['ID']}/stop")
         self._server.wait_for(f"service/{job}", lambda rows: not rows)
 
+    def fail(self, job: str) -> None:
+        group = self._group_of(job)
+        group["RestartPolicy"] = {"Attempts": 0, "Mode": "fail"}
+        group["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
+        group["Tasks"][0]["Config"] = {"command": "/bin/false"}
+        self._submit(self._jobs[job])
+        self._server.wait_for(f"job/{job}", lambda found: found["Status"] == "dead")
+
     def run_canary(self, job: str, tags: list[str]) -> None:
         group = self._group_of(job)
         group["Update"] = {"MaxParallel": 1, "Canary": 1, "HealthCheck": "task_states", "MinHealthyTime": 10**8}
