@@ -1,4 +1,4 @@
-# Alert rules for pyminuteman. Load them with rule_files. docs/operations.md has a runbook section for each alert.
+# Alert rules for pyminuteman. Load them with rule_files. docs/troubleshooting.md has a runbook section for each alert.
 # docs/reference/metrics.md lists the metrics. No rule names a job, so the job may have any name.
 # One fault raises one alert, however many hosts see it. So an alert about a VIP, a backend, a member or a source has no label
 # for the instance, and "unless" keeps it quiet while another alert names the cause.
@@ -41,7 +41,7 @@ groups:
             No backend is in use on {{ $value }} of the hosts. The causes are:
             {{ range $i, $row := printf `count by (reason) (minuteman_backend_failing{service=%q})` $labels.service | query }}{{ if $i }}, {{ end }}{{ $row.Labels.reason }}{{ end }}{{ if not (printf `minuteman_backend_failing{service=%q}` $labels.service | query) }}no backend is listed and ready, or all are drained{{ end }}.
             Run 'minuteman backends {{ $labels.service }}' to see the details.
-          runbook: docs/operations.md#minutemanvipdown
+          runbook: docs/troubleshooting.md#minutemanvipdown
       - alert: MinutemanFailedOpen
         expr: count by (service, title) (minuteman_vip_outage{kind="failed_open"})
         for: 1m
@@ -52,7 +52,7 @@ groups:
             That is so on {{ $value }} of the hosts, which still send clients to those backends. The causes are:
             {{ range $i, $row := printf `count by (reason) (minuteman_backend_failing{service=%q})` $labels.service | query }}{{ if $i }}, {{ end }}{{ $row.Labels.reason }}{{ end }}.
             Run 'minuteman backends {{ $labels.service }}' to see the details.
-          runbook: docs/operations.md#minutemanfailedopen
+          runbook: docs/troubleshooting.md#minutemanfailedopen
       - alert: MinutemanVIPEmpty
         expr: count by (service, title) (minuteman_vip_outage{kind="empty"}) unless on (service) minuteman:vip_refuses
         for: 10m
@@ -61,7 +61,7 @@ groups:
           summary: "{{ $labels.service }}{{ with $labels.title }} ({{ . }}){{ end }} has no backend in use"
           description: >-
             Its source lists no backend that is ready, or all are drained. It refuses any client, but hardly any has come lately.
-          runbook: docs/operations.md#minutemanvipempty
+          runbook: docs/troubleshooting.md#minutemanvipempty
       - alert: MinutemanBackendFails
         expr: minuteman:backend_fails unless on (service, backend) minuteman:backend_explained
         for: 5m
@@ -72,7 +72,7 @@ groups:
             Other backends take its clients. The present causes are:
             {{ range $i, $row := printf `count by (reason) (minuteman_backend_failing{service=%q,backend=%q})` $labels.service $labels.backend | query }}{{ if $i }}, {{ end }}{{ $row.Labels.reason }}{{ end }}.
             Run 'minuteman backends {{ $labels.service }}' to see the check's own words, and how often it has failed.
-          runbook: docs/operations.md#minutemanbackendfails
+          runbook: docs/troubleshooting.md#minutemanbackendfails
       - alert: MinutemanBackendsEjected
         expr: >-
           count by (service, title, backend) (minuteman_backend_failing)
@@ -84,7 +84,7 @@ groups:
           description: >-
             Its clients get another backend. This is so on {{ $value }} of the hosts, such as
             {{ range $i, $row := printf `topk(3, minuteman_backend_failing{service=%q,backend=%q})` $labels.service $labels.backend | query }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemanbackendsejected
+          runbook: docs/troubleshooting.md#minutemanbackendsejected
       - alert: MinutemanConnectionsFail
         expr: >-
           max by (service) (minuteman:connections_failed:share_5m > 0.01
@@ -100,7 +100,7 @@ groups:
           description: >-
             The VIP was down for a moment, its backends do not answer, or their replies do not return. The hosts include
             {{ range $i, $row := printf `topk(3, minuteman:connections_failed:share_5m{service=%q} > 0.01)` $labels.service | query }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemanconnectionsfail
+          runbook: docs/troubleshooting.md#minutemanconnectionsfail
       - alert: MinutemanSecondChanceFails
         expr: >-
           sum(increase(minuteman_second_chance_passed_total[5m])) > 10
@@ -115,7 +115,7 @@ groups:
           description: >-
             In five minutes, {{ $value | humanize }} connections could not be retried on another backend. The hosts include
             {{ range $i, $row := query `topk(3, increase(minuteman_second_chance_passed_total[5m]) > 0)` }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemansecondchancefails
+          runbook: docs/troubleshooting.md#minutemansecondchancefails
 
   - name: minuteman.data_plane
     rules:
@@ -128,7 +128,7 @@ groups:
           description: >-
             A source lost a large share of its VIPs or backends at once. The kernels keep their tables until an operator confirms the change.
             Run 'minuteman status' on {{ range $i, $row := query `topk(3, minuteman_sync_held_back > 0)` }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemanheldback
+          runbook: docs/troubleshooting.md#minutemanheldback
       - alert: MinutemanSyncErrors
         expr: sum by (instance, op, errno) (increase(minuteman_sync_errors_total[10m])) > 0
         for: 5m
@@ -136,7 +136,7 @@ groups:
         annotations:
           summary: "The kernel of {{ $labels.instance }} refuses {{ $labels.op }} with {{ $labels.errno }}"
           description: "The kernel keeps rejecting changes, so its IPVS table differs from the desired one."
-          runbook: docs/operations.md#minutemansyncerrors
+          runbook: docs/troubleshooting.md#minutemansyncerrors
       - alert: MinutemanSyncStuck
         expr: >-
           max by (instance, namespace) (minuteman_sync_changes_pending) > 0
@@ -146,7 +146,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has changes that have not reached its kernel"
           description: "Changes are pending, and the last sync was {{ $value | humanizeDuration }} ago."
-          runbook: docs/operations.md#minutemansyncstuck
+          runbook: docs/troubleshooting.md#minutemansyncstuck
       - alert: MinutemanProgrammingSlow
         expr: minuteman:programming_duration_seconds:p99_5m > 1
         for: 10m
@@ -154,7 +154,7 @@ groups:
         annotations:
           summary: "On {{ $labels.instance }} a change takes {{ $value | humanizeDuration }} to reach the kernel (99th percentile)"
           description: "This is the time from an event to the kernel's acknowledgement. It is normally less than half a second."
-          runbook: docs/operations.md#minutemanprogrammingslow
+          runbook: docs/troubleshooting.md#minutemanprogrammingslow
       - alert: MinutemanForeignServices
         expr: max by (instance, namespace) (minuteman_kernel_foreign_services) > 0
         for: 15m
@@ -162,7 +162,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} IPVS services in the managed networks that pyminuteman did not create"
           description: "Another program, such as ipvsadm, keepalived or kube-proxy, created them. They are left unchanged."
-          runbook: docs/operations.md#minutemanforeignservices
+          runbook: docs/troubleshooting.md#minutemanforeignservices
       - alert: MinutemanHostSetupBroken
         expr: min by (instance, step) (minuteman_host_step_ok) == 0
         for: 5m
@@ -170,7 +170,7 @@ groups:
         annotations:
           summary: "On {{ $labels.instance }} the host set-up step {{ $labels.step }} is not in effect"
           description: "VIPs may not be reachable from this host. Run 'minuteman doctor' there to see why."
-          runbook: docs/operations.md#minutemanhostsetupbroken
+          runbook: docs/troubleshooting.md#minutemanhostsetupbroken
       - alert: MinutemanFloatingHolders
         expr: sum by (address) (minuteman_floating_holder) != 1
         for: 1m
@@ -178,7 +178,7 @@ groups:
         annotations:
           summary: "The floating address {{ $labels.address }} has {{ $value }} holders instead of one"
           description: "Without a holder, outside clients are not served. With several, their connections may break. Run 'minuteman status' on the nodes of that LAN."
-          runbook: docs/operations.md#minutemanfloatingholders
+          runbook: docs/troubleshooting.md#minutemanfloatingholders
 
   - name: minuteman.sources
     rules:
@@ -191,7 +191,7 @@ groups:
           description: >-
             Its last valid VIPs are kept or withdrawn, depending on the setting on_silence. This is so on {{ $value }} of the hosts, such as
             {{ range $i, $row := printf `topk(3, minuteman_source_stale{source=%q} > 0)` $labels.source | query }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemansourcestale
+          runbook: docs/troubleshooting.md#minutemansourcestale
       - alert: MinutemanSourceFailing
         expr: count by (source) (minuteman_source_up == 0) unless on (source) minuteman_source_stale > 0
         for: 5m
@@ -201,7 +201,7 @@ groups:
           description: >-
             Its last valid VIPs are kept. To see why it fails, run 'minuteman status' on
             {{ range $i, $row := printf `topk(3, minuteman_source_up{source=%q} == 0)` $labels.source | query }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemansourcefailing
+          runbook: docs/troubleshooting.md#minutemansourcefailing
       - alert: MinutemanSourceProblems
         expr: max by (source) (minuteman_source_problems > 0 unless on (instance, source) minuteman_source_up == 0)
         for: 15m
@@ -211,7 +211,7 @@ groups:
           description: >-
             The entries are invalid, for example because of a malformed address. To list them, run 'minuteman status' on
             {{ range $i, $row := printf `topk(3, minuteman_source_problems{source=%q} > 0)` $labels.source | query }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemansourceproblems
+          runbook: docs/troubleshooting.md#minutemansourceproblems
       - alert: MinutemanClaimsRefused
         expr: max by (reason) (minuteman_refused_claims) > 0
         for: 5m
@@ -221,7 +221,7 @@ groups:
           description: >-
             A source claims a VIP that belongs to another claimant, or that the policy does not allow. This may be an attack.
             To list them, run 'minuteman backends' on {{ range $i, $row := printf `topk(3, minuteman_refused_claims{reason=%q} > 0)` $labels.reason | query }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemanclaimsrefused
+          runbook: docs/troubleshooting.md#minutemanclaimsrefused
       - alert: MinutemanUnreadable
         expr: max by (kind) (minuteman_faults{kind=~"claim|mark"}) > 0
         for: 10m
@@ -231,7 +231,7 @@ groups:
           description: >-
             Usually they were written by a node that runs another release. The nodes that ignore them include
             {{ range $i, $row := printf `topk(3, minuteman_faults{kind=%q} > 0)` $labels.kind | query }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}.
-          runbook: docs/operations.md#minutemanunreadable
+          runbook: docs/troubleshooting.md#minutemanunreadable
       - alert: MinutemanUntold
         expr: max by (instance) (minuteman_untold_vips) > 0
         for: 5m
@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot publish {{ $value }} VIPs to the other nodes"
           description: "The store has reached a limit, so it does not accept these VIPs, or accepts only some of their backends."
-          runbook: docs/operations.md#minutemanuntold
+          runbook: docs/troubleshooting.md#minutemanuntold
 
   - name: minuteman.members
     rules:
@@ -271,7 +271,7 @@ groups:
           description: >-
             Something that is configured does not work. To see the cause and the fix, run 'minuteman status' on
             {{ with $labels.instance }}{{ . }}{{ else }}{{ range $i, $row := printf `topk(3, minuteman_problems{kind=%q})` $labels.kind | query }}{{ if $i }}, {{ end }}{{ $row.Labels.instance }}{{ end }}{{ end }}.
-          runbook: docs/operations.md#minutemanproblem
+          runbook: docs/troubleshooting.md#minutemanproblem
       - alert: MinutemanMembersDown
         expr: >-
           count by (member) (minuteman_member_down{state="down"} or minuteman:only_peer_gone{state="unheard"})
@@ -283,7 +283,7 @@ groups:
           description: >-
             Its daemon or its host has died. If the host has, its backends are out of service.
             Drain a node before you switch it off, and let it leave the cluster before you remove it for good.
-          runbook: docs/operations.md#minutemanmembersdown
+          runbook: docs/troubleshooting.md#minutemanmembersdown
       - alert: MinutemanDaemonSilent
         expr: max by (instance, member) (minuteman:member_silent) unless on (member) minuteman_member_down
         for: 5m
@@ -292,7 +292,7 @@ groups:
           summary: "The daemon of {{ $labels.member }} does not answer Prometheus at {{ $labels.instance }}"
           description: >-
             No other node reports it as down. The faults that only this node sees raise no alert meanwhile.
-          runbook: docs/operations.md#minutemandaemonsilent
+          runbook: docs/troubleshooting.md#minutemandaemonsilent
       - alert: MinutemanIsolated
         expr: max by (instance) (minuteman_isolated) > 0 unless on (instance) minuteman:only_peer_gone
         for: 1m
@@ -300,7 +300,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach any other node of its cluster"
           description: "It keeps its current VIPs and backends, but receives no updates. Run 'minuteman status' there to see which contacts it tried, and the result."
-          runbook: docs/operations.md#minutemanisolated
+          runbook: docs/troubleshooting.md#minutemanisolated
       - alert: MinutemanMembersDisagree
         # The second line finds a split into equal halves.
         expr: >-
@@ -313,7 +313,7 @@ groups:
           summary: "The nodes disagree on which members are alive"
           description: >-
             The cluster is partitioned, or Prometheus scrapes several clusters. In that case, add a cluster label to this rule.
-          runbook: docs/operations.md#minutemanmembersdisagree
+          runbook: docs/troubleshooting.md#minutemanmembersdisagree
       - alert: MinutemanForgedDatagrams
         expr: sum by (instance, reason) (increase(minuteman_dropped_total{reason=~"forged|unknown_key|replayed|cluster"}[10m])) > 10
         for: 10m
@@ -321,7 +321,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} drops datagrams: {{ $labels.reason }}"
           description: "A node uses different keys, or another program sends to the membership port."
-          runbook: docs/operations.md#minutemanforgeddatagrams
+          runbook: docs/troubleshooting.md#minutemanforgeddatagrams
       - alert: MinutemanStalls
         expr: increase(minuteman_stalls_total[10m]) > 3 or minuteman_health_score > 4
         for: 10m
@@ -329,7 +329,7 @@ groups:
         annotations:
           summary: "The daemon on {{ $labels.instance }} does not get processor time when it needs it"
           description: "The host is overloaded, or its virtual machine is paused from time to time."
-          runbook: docs/operations.md#minutemanstalls
+          runbook: docs/troubleshooting.md#minutemanstalls
       - alert: MinutemanStoreWriteFailures
         expr: increase(minuteman_store_write_failures_total[10m]) > 0 or increase(minuteman_state_write_failures_total[10m]) > 0
         for: 5m
@@ -337,7 +337,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its state directory"
           description: "The store keeps working in memory. After a restart, the node must fetch the unsaved changes from the other nodes."
-          runbook: docs/operations.md#minutemanstorewritefailures
+          runbook: docs/troubleshooting.md#minutemanstorewritefailures
       - alert: MinutemanInternalFaults
         expr: >-
           increase(minuteman_internal_faults_total[1h]) > 0
@@ -347,4 +347,4 @@ groups:
         annotations:
           summary: "The daemon on {{ $labels.instance }} had an internal error"
           description: "It kept running. The traceback is in its log; please report it."
-          runbook: docs/operations.md#minutemaninternalfaults
+          runbook: docs/troubleshooting.md#minutemaninternalfaults
