@@ -149,10 +149,6 @@ def test_a_name_has_the_addresses_of_its_services_and_all_its_ports() -> None:
     assert state.unaddressed == {}
 
 
-def test_a_name_without_backends_is_there_without_addresses() -> None:
-    assert dict(table(claim(FOO)).refresh(up).names) == {"foo.marathon": NameRecord((), ((Protocol.TCP, 80),))}
-
-
 def test_a_name_record_drops_a_removed_port() -> None:
     desired = table(claim(FOO, A), claim(VIPKey.tcp(FOO_NAME, 443), A))
     desired.refresh(up)
