@@ -16,12 +16,14 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.support.forwarding import MASQUERADE
 from tests.support.sites.every_path import CLOSED_PORT, PROTOCOLS, SILENCE, VERSIONS, SetUp, Site, Way, ask
 
 SET_UPS = [
     *(SetUp(*choice) for choice in product(("address", "route", "floating"), (True, False), ("auto", "none"))),
     *(SetUp(*choice) for choice in product(("holder", "standby"), [False], ("auto", "none"))),
     SetUp("address", guard=True, masquerade="tracked"),
+    *(SetUp("address", guard=True, masquerade="auto", network=network) for network in ("two", "lo", "tunnel")),
 ]
 _GRACE_SECONDS = 1.2
 """How long a connection that must not work gets beyond all those that do. It includes one retransmission."""
@@ -90,10 +92,32 @@ def assert_answers(site: Site, connections: Mapping[Way, socket.socket], when: s
     assert not wrong, f"{when}, {len(wrong)} of {len(connections)} paths fail:\n" + "\n".join(wrong)
 
 
+def assert_sources_are_those_of_direct_connections(site: Site, when: str) -> None:
+    vips = [vip for vip in site.vips if vip.forward == MASQUERADE and vip.protocol != "sctp"]
+    balanced = {vip: site.connect(Way("host", vip)) for vip in vips}
+    direct = {vip: site.connect_to("host", vip.protocol, site.backend_of(vip)) for vip in vips}
+    seen = ask([*balanced.values(), *direct.values()], question=b"@")
+    assert {vip: seen[end] for vip, end in balanced.items()} == {vip: seen[end] for vip, end in direct.items()}, when
+    for end in seen:
+        end.close()
+
+
+def assert_servers_are_heard_after_a_restart_of_the_tunnel(site: Site, connections: Mapping[Way, socket.socket]) -> None:
+    """A client that spoke first would get a new entry of conntrack, and hide the loss of the old one."""
+    vips = {vip for vip in site.vips if (vip.forward, vip.backend) == (MASQUERADE, "elsewhere") and vip.protocol != "sctp"}
+    waiting = {way: end for way, end in connections.items() if way.vip in vips}
+    site.restart_tunnel()
+    site.servers.speak_first({vip.port for vip in vips})
+    heard = ask(waiting.values(), question=b"")
+    assert [str(way) for way, end in waiting.items() if heard[end] != str(way.vip.port)] == []
+
+
 def try_every_path(site: Site, is_limit: Callable[[Way], bool], problems: list[str], when: str) -> dict[Way, socket.socket]:
     """Return the connections of the paths that work."""
     working = {way: site.connect(way) for way in site.ways() if not is_limit(way)}
     assert_answers(site, working, when)
+    if site.set_up.network != "lan":
+        assert_sources_are_those_of_direct_connections(site, when)
     assert [problem["text"].partition(":")[0] for problem in site.status()["problems"]] == problems, when
 
     limited = {way: site.connect(way) for way in site.ways() if is_limit(way)}
@@ -129,6 +153,8 @@ def test_each_path_works_or_is_a_limit(set_up: SetUp, packet_filter: str, tmp_pa
             site.vips = [vip for vip in site.vips if (vip.version, vip.backend) != (6, "host")]
         site.start()
         kept = try_every_path(site, is_limit, problems, "at first")
+        if set_up.network == "tunnel":
+            assert_servers_are_heard_after_a_restart_of_the_tunnel(site, kept)
         site.stop()
         assert_answers(site, kept, "while the daemon is stopped")
         site.start()

@@ -50,6 +50,7 @@ from pyminuteman.node.tasks.host_fault_watch import host_fault_problems, watch_h
 from pyminuteman.node.tasks.host_ports import HostPorts
 from pyminuteman.node.tasks.isolation_watch import watch_isolation
 from pyminuteman.node.tasks.notices import Notices, name_collisions
+from pyminuteman.node.tasks.route_watch import watch_routes
 from pyminuteman.node.tasks.saved_pushes import SavedPushes
 from pyminuteman.node.tasks.traffic_watch import watch_traffic
 from pyminuteman.node.tasks.unsaved import UnsavedFiles
@@ -314,6 +315,8 @@ def _start_beside_loop(nursery: trio.Nursery, config: Configuration, host: Host,
     nursery.start_soon(host.unsaved.run)
     if host.double is None:  # the nodes of a test share one host, whose addresses are none of theirs
         nursery.start_soon(_list_addresses, status, config.host.device)
+    if loop.setup is not None and loop.setup.settings.parts.masquerade:
+        nursery.start_soon(watch_routes, loop.setup)
     nursery.start_soon(interfaces.connections.follow, host.events)
     nursery.start_soon(watch_traffic, host.traffic_reader, status.traffic, loop.reconciler)
     nursery.start_soon(watch_isolation, status.isolation, host.events)

@@ -51,6 +51,7 @@ _BOXES = CLIENT_BOX, SERVER_BOX, REAL_SERVER_BOX
 _NETWORK_OF = {HOST: _LAN, OUTSIDE: _LAN, REAL_SERVER: _LAN, INNER_SERVER: _INNER} | dict.fromkeys(_BOXES, _BRIDGE)
 _ON_THE_LAN = {4: "10.61.0.100", 6: "fd61::100"}
 _IN_THEIR_OWN_RANGE = {4: "198.18.0.1", 6: "fd18::1"}
+_ON_LO = {4: "10.63.0.1", 6: "fd63::1"}
 _IP_FREEBIND = 15
 
 
@@ -60,14 +61,17 @@ class SetUp(NamedTuple):
     Attributes:
         announce: "address", "route" or "floating". If another program moves the address, it is "holder" or "standby".
         masquerade: "auto" or "none". With "tracked" it is "none" too, but conntrack is on, as the package's sysctls have it.
+        network: "lan", or one of these. With "two", the host's own backends are at its second interface. With "lo", its route
+            to INNER_SERVER has an address of lo as its source. With "tunnel", that route leads through a tunnel.
     """
 
     announce: str
     guard: bool
     masquerade: str
+    network: str = "lan"
 
     def __str__(self) -> str:
-        return f"{self.announce}-{'guard' if self.guard else 'open'}-{self.masquerade}"
+        return f"{self.announce}-{'guard' if self.guard else 'open'}-{self.masquerade}-{self.network}".removesuffix("-lan")
 
 
 class Vip(NamedTuple):
@@ -112,11 +116,15 @@ def address_of(machine: int, version: int) -> str:
 
 
 class Servers:
-    """One thread that answers each message with the name of the socket at which it has arrived."""
+    """One thread that answers each message with the name of the socket at which it has arrived.
+
+    To the message ``@`` it answers with its client's address instead.
+    """
 
     def __init__(self) -> None:
         self._selector, self._is_closed = selectors.DefaultSelector(), False
         self._thread = threading.Thread(target=self._run, daemon=True)
+        self._flows: set[tuple[socket.socket, tuple]] = set()
 
     def add(self, server: socket.socket, name: int) -> None:
         server.setblocking(False)
@@ -133,6 +141,16 @@ class Servers:
             key.fileobj.close()
         self._selector.close()
 
+    def speak_first(self, names: Collection[int]) -> None:
+        """Let these servers send their name to all their clients."""
+        for key in list(self._selector.get_map().values()):
+            if int(key.data) in names:
+                with suppress(OSError):  # it listens, or its client was a health check
+                    key.fileobj.send(key.data)
+                for server, client in list(self._flows):
+                    if server is key.fileobj:
+                        server.sendto(key.data, client)
+
     def _run(self) -> None:
         while not self._is_closed:
             for key, _ in self._selector.select(0.2):
@@ -141,11 +159,13 @@ class Servers:
 
     def _answer(self, server: socket.socket, name: bytes) -> None:
         if server.type == socket.SOCK_DGRAM:
-            server.sendto(name, server.recvfrom(99)[1])
+            question, client = server.recvfrom(99)
+            self._flows.add((server, client))
+            server.sendto(client[0].encode() if question == b"@" else name, client)
         elif server.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
             self.add(server.accept()[0], int(name))
-        elif _receive(server) == "?":
-            server.send(name)
+        elif (question := _receive(server)) in {"?", "@"}:
+            server.send(server.getpeername()[0].encode() if question == "@" else name)
         else:
             self._selector.unregister(server)
             server.close()
@@ -158,19 +178,21 @@ def _receive(end: socket.socket) -> str:
         return type(error).__name__
 
 
-def ask(clients: Collection[socket.socket], seconds: float = PATIENCE_SECONDS) -> dict[socket.socket, str]:
-    """Send a message on all at once. Return the answers, or the names of the errors."""
+def ask(
+    clients: Collection[socket.socket], seconds: float = PATIENCE_SECONDS, question: bytes = b"?"
+) -> dict[socket.socket, str]:
+    """Send a message, unless it is empty, on all at once. Return the answers, or the names of the errors."""
     answers = {}
     end = time.perf_counter() + seconds
     with selectors.DefaultSelector() as selector:
         for client in clients:
-            selector.register(client, selectors.EVENT_WRITE)
+            selector.register(client, selectors.EVENT_WRITE if question else selectors.EVENT_READ)
         while selector.get_map() and time.perf_counter() < end:
             for key, event in selector.select(0.1):
                 client = key.fileobj
                 try:
                     if event == selectors.EVENT_WRITE:
-                        client.send(b"?")
+                        client.send(question)
                         selector.modify(client, selectors.EVENT_READ)
                         continue
                     answers[client] = _receive(client)
@@ -191,13 +213,13 @@ class Site:
         self.cluster = stack.enter_context(DaemonCluster(len(MACHINES), directory, ipv6=True))
         self._wire()
         self._announce()
-        self._servers = Servers()
-        stack.callback(self._servers.close)
+        self.servers = Servers()
+        stack.callback(self.servers.close)
         for vip in VIPS:
             self._serve(vip)
         for protocol, version in product(PROTOCOLS, VERSIONS):
             self._listen(HOST, protocol, version, self._closed_address(protocol, version), CLOSED_PORT, CLOSED_PORT)
-        self._servers.start()
+        self.servers.start()
         self._configure()
 
     # The machines
@@ -234,6 +256,37 @@ class Site:
         for machine in (REAL_SERVER, REAL_SERVER_BOX):
             with self.cluster.namespaces.inside(machine):
                 prepare_real_server(TUNNEL, self.vip_addresses.values())
+        if self.set_up.network == "lo":
+            for version, address in _ON_LO.items():
+                server = address_of(INNER_SERVER, version)
+                self.ip(HOST, [f"address add {address} dev lo{' nodad' * (version == 6)}"])
+                self.ip(HOST, [f"route add {server} dev inner src {address}"])
+                self.ip(INNER_SERVER, [f"route add {address} via {_INNER[version]}1"])
+        if self.set_up.network == "tunnel":
+            for machine, device in (HOST, "inner"), (INNER_SERVER, "eth1"):
+                self.ip(
+                    machine, [f"address flush dev {device} scope global", f"address add fd64::{machine + 1}/64 dev {device}"]
+                )
+                self._add_tunnel(machine)
+
+    def _add_tunnel(self, machine: int) -> None:
+        ends = f"local fd64::{machine + 1} remote fd64::{HOST + INNER_SERVER - machine + 1}"
+        lines = [
+            f"link add vpn up type ip6tnl mode any encaplimit none {ends}",
+            f"address add {_INNER[4]}{machine + 1}/24 dev vpn",
+        ]
+        self.ip(machine, [*lines, f"address add {_INNER[6]}{machine + 1}/64 dev vpn nodad"])
+
+    def restart_tunnel(self) -> None:
+        """As ``wg-quick`` does it."""
+        self.ip(HOST, ["link delete vpn"])
+        self._add_tunnel(HOST)
+
+    def backend_of(self, vip: Vip) -> tuple[str, int]:
+        machine = self._machine_of(vip)
+        if (self.set_up.network, machine, vip.forward) == ("two", HOST, MASQUERADE):
+            return f"{_INNER[vip.version]}1", vip.server_port
+        return address_of(machine, vip.version), vip.server_port
 
     def _announce(self) -> None:
         """Do what the network or another program does for the VIPs' addresses."""
@@ -255,7 +308,7 @@ class Site:
         server.bind((address, port))
         if protocol != "udp":
             server.listen(50)
-        self._servers.add(server, name)
+        self.servers.add(server, name)
 
     def _closed_address(self, protocol: str, version: int) -> str:
         return _ANY[version] if protocol == "tcp" else self.vip_addresses[version]
@@ -268,7 +321,7 @@ class Site:
     def _serve(self, vip: Vip) -> None:
         """A UDP or SCTP server must be bound to the address from which it answers."""
         machine = self._machine_of(vip)
-        address = address_of(machine, vip.version) if vip.forward == MASQUERADE else self.vip_addresses[vip.version]
+        address = self.backend_of(vip)[0] if vip.forward == MASQUERADE else self.vip_addresses[vip.version]
         if vip.protocol == "tcp":
             address = _ANY[vip.version]
         self._listen(machine, vip.protocol, vip.version, address, vip.server_port, vip.port)
@@ -281,7 +334,7 @@ class Site:
         return f"{vip.protocol}://{place(self.vip_addresses[vip.version], vip.port)}"
 
     def _entry(self, vip: Vip) -> str:
-        address = address_of(self._machine_of(vip), vip.version)
+        address, _ = self.backend_of(vip)
         backend = f'address = "{address}", port = {vip.server_port}'
         if vip.published_port:  # as the Docker source lists it
             own = address_of(HOST, vip.version)
