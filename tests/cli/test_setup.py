@@ -39,6 +39,55 @@ def test_the_private_network_is_chosen(addresses, outward, chosen):
     assert choices.choose_address(candidates, [outward]).address == chosen
 
 
+@pytest.mark.parametrize(
+    ("addresses", "uplinks", "chosen"),
+    [
+        ("eth0=203.0.113.5 eth0=192.168.128.5", {}, "192.168.128.5"),
+        ("eth0=203.0.113.5 eth0=10.19.0.5 eth1=10.0.0.5", {}, "10.0.0.5"),
+        ("eth0=203.0.113.5 eth0=10.19.0.5 wg0=10.8.0.5", {}, "10.8.0.5"),
+        ("lo=10.255.0.1 eth0=10.1.0.1 mgmt=192.168.0.5", {"eth0": "10.255.0.1"}, "10.255.0.1"),
+        ("lo=10.0.0.100 eth0=10.0.0.5", {}, "10.0.0.5"),  # a routed VIP's server
+        ("lo=10.255.0.1", {}, "10.255.0.1"),
+    ],
+)
+def test_a_second_address_and_one_on_lo_are_found(addresses, uplinks, chosen):
+    candidates = choices.reachable((HostAddress(*reversed(text.split("="))) for text in addresses.split()), uplinks)
+    assert choices.choose_address(candidates, ["203.0.113.5"]).address == chosen
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize("verb", ["init", "join"])
+@pytest.mark.parametrize(
+    ("networks", "more", "bind"),
+    [
+        ({"wan": "203.0.113.2/24"}, "ip address add 10.0.0.2/24 dev wan", "10.0.0.2"),
+        ({"lan": "10.0.0.2/24"}, "ip address add 203.0.113.2/24 dev lan", "10.0.0.2"),
+        (
+            {"up1": "10.1.0.1/31"},
+            "ip link set lo up; ip address add 10.255.0.2/32 dev lo; ip route add default via 10.1.0.0 src 10.255.0.2",
+            "10.255.0.2",
+        ),
+    ],
+    ids=["second", "first", "rack"],
+)
+def test_a_node_listens_only_at_its_private_address(tmp_path, verb, networks, more, bind):
+    done = on_host(tmp_path, networks, verb, more=more, stdin=TOKEN.text)
+    assert done.returncode == 0, done.stderr
+    assert (load_config(tmp_path / "config.toml").node.bind.address, "Internet" in done.stdout) == (bind, False)
+
+
+@pytest.mark.kernel
+def test_hosts_with_only_public_addresses_are_told_whom_to_allow_and_cannot_join_a_private_cluster(tmp_path):
+    first = on_host(tmp_path / "first", {"wan": "203.0.113.1/24"}, "init")
+    second = on_host(tmp_path / "second", {"wan": "203.0.113.2/24"}, "join", stdin=first.stdout)
+    assert "open to the Internet at the public address 203.0.113.1" in first.stdout
+    assert "only from the other members, such as 203.0.113.1" in second.stdout
+    assert "fd00:18::/64" in load_config(tmp_path / "second/config.toml").ipvs.managed
+    for route in ("ip route add default via 203.0.113.9", "true"):
+        refused = on_host(tmp_path / "third", {"wan": "203.0.113.3/24"}, "join", more=route, stdin=TOKEN.text)
+        assert (refused.returncode, "tunnel" in refused.stderr, files_in(tmp_path / "third")) == (1, True, {})
+
+
 def test_default_routes_do_not_make_a_range_taken():
     defaults = [IPv4Network(text) for text in ("0.0.0.0/0", "128.0.0.0/1", "10.0.0.0/24")]
     assert choices.collision(choices.VIP_RANGES[0], defaults) is None
