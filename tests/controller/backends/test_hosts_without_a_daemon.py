@@ -215,3 +215,11 @@ def test_a_drained_server_that_dies_loses_its_clients(others, other_fails: bool)
     host.answers[SECOND.address] = SILENT
     host.run(5)
     assert 1 not in host.weights(), "a later outage does not bring it back"
+
+
+def test_a_drained_server_dies_beside_one_that_is_off_if_this_host_serves_and_hears_another_vips_server() -> None:
+    host = with_a_drained_server((SECOND, Backend(HERE, 80, agent=HERE)), (Backend("10.0.0.3", 80),))
+    host.answers[SECOND.address] = SILENT
+    assert host.seconds_until_cut(15)
+    host.run(2)
+    assert 1 not in host.weights()

@@ -55,7 +55,10 @@ class Witnesses:
         return witnesses
 
     def ask_servers(self, silent: Iterable[Pair], troubled: Container[Pair], now: float) -> dict[Pair, list[HostProbes]]:
-        """Like :meth:`ask`, with only the other hosts of each backend's VIP or, if it has none, those of any VIP."""
+        """Like :meth:`ask`, with only the other hosts of each backend's VIP.
+
+        Those of any VIP count if it has none, or if it has a backend on this host, to which the clients can go.
+        """
         self.probed = set()
         source_for = cache(self._routes.source_for)
 
@@ -64,9 +67,13 @@ class Witnesses:
             vips = self._table.vips.values() if vip is None else [self._table.vips[vip]]
             return self._ask_hosts(_reached_from(source, self._backends(vips, troubled), source_for), now)
 
+        @cache
+        def is_served_here(vip: VIPKey) -> bool:
+            return any((backend.agent or backend.address) in self._table.here for backend in self._table.vips[vip].backends)
+
         witnesses = {}
         for vip, key in silent:
-            for scope in vip, None:
+            for scope in (None,) if is_served_here(vip) else (vip, None):
                 hosts = hosts_of(scope, source_for(key.address))
                 witnesses[vip, key] = [host for host in hosts if host.daemon.address != key.address]
                 if witnesses[vip, key]:
