@@ -191,6 +191,7 @@ async def make_loop(request: Request, host: Host, cluster: Cluster, setup: HostS
     names = await optional_parts.open_names(config, events, stack)
     own_addresses = partial(make.own_addresses, config, cluster.membership)
     builder = make.builder(config, own_addresses())
+    builder.table.node = str(cluster.membership.me.id)
     builder.table.masquerading = masquerading_of(() if setup is None else setup.steps())
     if host.double is None:
         builder.table.lacks_docker_proxy = lacks_docker_proxy

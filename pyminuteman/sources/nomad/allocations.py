@@ -105,14 +105,14 @@ class Allocations:
     def locate(self, row: Registration, ambiguous: Container[str]) -> Endpoint | str:
         """Where an instance is reached, or else why it is refused."""
         allocation = self.known.get(row.allocation)
-        if not row.port and not row.label:
+        if not row.port and not row.label():
             return _NO_PORT
         if allocation is None or not allocation.report.version:
             return _NOT_KNOWN.format(address=row.address) if _is_on_a_bridge(row.address) else Endpoint(row.address, row.port)
         if not _is_inside(row, allocation):
             port = next((port for port in allocation.ports if port.number == row.port), None)
             return Endpoint(row.address, row.port) if port is None else self._mapped(row, row.address, port)
-        is_on_bridge = allocation.inner.get(row.label, allocation.network == "bridge")
+        is_on_bridge = allocation.inner.get(row.label(allocation.owners), allocation.network == "bridge")
         if not is_on_bridge and row.address not in ambiguous:
             return Endpoint(row.address, row.port)
         if (port := _port_towards(row, allocation)) is not None:
@@ -157,11 +157,12 @@ def _is_inside(row: Registration, allocation: Allocation) -> bool:
     """Whether an instance has registered an address of its own, and not one of its host."""
     if any(port.address == row.address for port in allocation.ports):
         return False
-    return row.label in allocation.inner or row.address in allocation.report.addresses
+    return row.label(allocation.owners) in allocation.inner or row.address in allocation.report.addresses
 
 
 def _port_towards(row: Registration, allocation: Allocation) -> Port | None:
     """The host's port that leads to an instance. Its service block may give a number in place of a label."""
+    label = row.label(allocation.owners)
     mapped = [port for port in allocation.ports if allocation.network or port.label in allocation.published]
-    fitting = [port for port in mapped if port.label == row.label or port.inside == row.port]
-    return min(fitting, key=lambda port: ((":" in port.address) != (":" in row.address), port.label != row.label), default=None)
+    fitting = [port for port in mapped if port.label == label or port.inside == row.port]
+    return min(fitting, key=lambda port: ((":" in port.address) != (":" in row.address), port.label != label), default=None)

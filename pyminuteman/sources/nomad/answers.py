@@ -7,13 +7,17 @@ Sources: developer.hashicorp.com/nomad/api-docs: services, allocations, jobs and
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import glob
+import re
+from collections.abc import Container, Iterator, Mapping
+from fnmatch import fnmatchcase
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from pyminuteman.sources.tags import is_claimed, own_tags
 
 MALFORMED: Final = (ValueError, TypeError, KeyError, AttributeError, RecursionError)
+_VARIABLE: Final = re.compile(r"\$\{[^${}]*\}")
 _DOCKERS_BRIDGE: Final = frozenset({"", "default", "bridge"})
 """The values of a task's ``network_mode`` that put it on its driver's default bridge."""
 
@@ -29,14 +33,23 @@ class Service(NamedTuple):
 
 
 class Registration(NamedTuple):
-    """An instance of a service. ``tags`` are its ``minuteman.`` tags, without the prefix, and ``label`` names its port."""
+    """An instance of a service. ``tags`` are its ``minuteman.`` tags, without the prefix.
+
+    Its id has its group or task, its service's name and its port's label, with a dash between them (MakeAllocServiceID in
+    client/serviceregistration/id.go). They may have dashes too, so ``splits`` has each possible first and last of them.
+    """
 
     allocation: str
     address: str
     port: int
     tags: frozenset[str]
-    label: str = ""
+    splits: tuple[tuple[str, str], ...] = ()
     job: str = ""
+
+    def label(self, owners: Container[str] = ()) -> str:
+        """Its port's label, given those of :attr:`Allocation.owners`."""
+        fitting = [label for owner, label in self.splits if owner in owners] or [label for _, label in self.splits]
+        return fitting[-1] if fitting else ""
 
 
 class Report(NamedTuple):
@@ -80,6 +93,7 @@ class Allocation(NamedTuple):
             default bridge, which has the same addresses on every host.
         published: The labels of the ports that a task's driver maps, each with that driver.
         job_index: The ``CreateIndex`` of its job.
+        owners: Its group and its tasks, as the ids of their services name them.
     """
 
     report: Report
@@ -89,6 +103,16 @@ class Allocation(NamedTuple):
     published: Mapping[str, str] = MappingProxyType({})
     job_index: int = 0
     namespace: str = ""
+    owners: frozenset[str] = frozenset()
+
+
+class Wanted(NamedTuple):
+    """The services that a job should run, each with one of its ``minuteman.`` tags. Both are patterns of ``fnmatch``."""
+
+    patterns: frozenset[tuple[str, str]] = frozenset()
+
+    def has(self, service: str, tag: str) -> bool:
+        return any(fnmatchcase(service, of_name) and fnmatchcase(tag, of_tag) for of_name, of_tag in self.patterns)
 
 
 class Frame(NamedTuple):
@@ -117,12 +141,16 @@ def read_registrations(answer: Any) -> tuple[Registration, ...]:
             _text(row.get("Address", "")),
             int(row.get("Port", 0)),
             own_tags(_rows(row.get("Tags"))),
-            # An id ends with the service's name and the label (MakeAllocServiceID in client/serviceregistration/id.go).
-            _text(row["ID"]).rpartition(f"-{row.get('ServiceName')}-")[2],
+            _splits(_text(row["ID"]).partition(f"{row['AllocID']}-")[2], _text(row.get("ServiceName", ""))),
             _text(row.get("JobID", "")),
         )
         for row in sorted(_rows(answer), key=lambda row: (row["CreateIndex"], row["ID"]))
     )
+
+
+def _splits(text: str, name: str) -> tuple[tuple[str, str], ...]:
+    middle = f"-{name}-"
+    return tuple((text[:at], text[at + len(middle) :]) for at in range(len(text)) if text.startswith(middle, at))
 
 
 def read_allocation(answer: Any) -> Allocation:
@@ -139,6 +167,7 @@ def read_allocation(answer: Any) -> Allocation:
         {} if network else dict(_published(group)),
         int(job.get("CreateIndex", 0)),
         _text(answer.get("Namespace", "")),
+        frozenset((f"group-{answer.get('TaskGroup')}", *(_text(task.get("Name", "")) for task in _rows(group.get("Tasks"))))),
     )
 
 
@@ -185,19 +214,22 @@ def read_versions(answer: Any) -> dict[str, int]:
     return {_text(row["ID"]): int(row["ModifyIndex"]) for row in _rows(answer)}
 
 
-def read_job(answer: Any) -> frozenset[tuple[str, str]]:
-    """The services that a job should run, each with one of its ``minuteman.`` tags."""
-    # A service that Nomad has given up on is dead too, but nobody has stopped it.
+def read_job(answer: Any) -> Wanted:
+    """What a job should run. A service that Nomad has given up on is dead too, but nobody has stopped it."""
     if answer.get("Stop") or (answer["Status"] == "dead" and answer.get("Type") in {"batch", "sysbatch"}):
-        return frozenset()
-    return frozenset(
-        (_text(block["Name"]), tag)
-        for group in _rows(answer["TaskGroups"])
-        if group.get("Count")
-        for owner in (group, *_rows(group.get("Tasks")))
-        for block in _rows(owner.get("Services"))
-        for tag in own_tags(_rows(block.get("Tags")))
+        return Wanted()
+    groups = [group for group in _rows(answer["TaskGroups"]) if group.get("Count")]
+    blocks = (
+        block for group in groups for owner in (group, *_rows(group.get("Tasks"))) for block in _rows(owner.get("Services"))
     )
+    return Wanted(
+        frozenset((_pattern(block["Name"]), _pattern(tag)) for block in blocks for tag in own_tags(_rows(block.get("Tags"))))
+    )
+
+
+def _pattern(template: object) -> str:
+    """Only a task's client knows what its variables stand for."""
+    return "*".join(map(glob.escape, _VARIABLE.split(_text(template))))
 
 
 def read_events(frame: Any) -> Frame:

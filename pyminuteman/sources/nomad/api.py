@@ -10,7 +10,7 @@ from urllib.parse import quote
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.sources.base import SourceError, SourceStatus, parse_json
 from pyminuteman.sources.nomad import answers
-from pyminuteman.sources.nomad.answers import Allocation, Registration, Service
+from pyminuteman.sources.nomad.answers import Allocation, Registration, Service, Wanted
 
 _T = TypeVar("_T")
 
@@ -49,7 +49,7 @@ class Api:
     async def allocation(self, name: str, namespace: str) -> Allocation | None:
         return await self._find("allocation", name, namespace, answers.read_allocation)
 
-    async def job(self, name: str, namespace: str) -> frozenset[tuple[str, str]] | None:
+    async def job(self, name: str, namespace: str) -> Wanted | None:
         return await self._find("job", name, namespace, answers.read_job)
 
     async def _find(self, kind: str, name: str, namespace: str, read: Callable[[Any], _T]) -> _T | None:

@@ -34,7 +34,8 @@ class Events:
     Attributes:
         is_refused: Whether the last stream has had no line. If the token lacks one namespace, it ends or hangs before that.
         readable: A namespace that the token can read, if the source knows one.
-        is_off: Whether a stream of that namespace has had no line either, so that the token is not the cause.
+        is_off: Whether a stream of that namespace has had no line either, so that the token is not the cause. None until
+            that has been tried.
         has_missed: Whether a stream has ended. The source resets it when it reads all services.
         is_new: Whether a stream has begun. The source resets it when it catches up with the allocations.
         has_begun: Set once the first stream has a line, or has ended.
@@ -43,7 +44,7 @@ class Events:
     def __init__(self, client: HttpClient, query: Mapping[str, str]) -> None:
         self.is_refused = True
         self.readable = "" if query["namespace"] == "*" else query["namespace"]
-        self.is_off = False
+        self.is_off: bool | None = None
         self.has_missed = False
         self.is_new = False
         self.has_begun = trio.Event()
@@ -66,7 +67,7 @@ class Events:
             if not self._stream.cancelled_caught:
                 self.is_refused = not had_lines
                 self.has_begun.set()
-                self.is_off = self.is_refused and bool(self.readable) and not await self._streams(self.readable)
+                self.is_off = not await self._streams(self.readable) if self.is_refused and self.readable else None
                 failures = 1 if had_lines else failures + 1
                 await trio.sleep(_BACKOFF.wait_seconds(failures, random))
 
@@ -97,7 +98,7 @@ class Events:
         self._reports |= frame.reports
         self.is_new |= self._index == _NO_LINE
         self._index = max(self._index, frame.version)
-        self.is_refused = self.is_off = False
+        self.is_refused = False
         self.has_begun.set()
         self._arrived.unpark_all()
 

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.nomad.allocations import Allocations, Endpoint
-from pyminuteman.sources.nomad.answers import Allocation, Registration, Service
+from pyminuteman.sources.nomad.answers import Allocation, Registration, Service, Wanted
 from pyminuteman.sources.tagged_services import Instance, assemble
 from pyminuteman.sources.tags import claimed_key, is_claim
 from pyminuteman.vips.model import VIP, VIPKey
@@ -146,13 +146,13 @@ class Services:
         due = {Job(place.service.namespace, gone.row.job) for place, gone in self._gone.items() if now >= gone.review_at}
         return due | self.challenged()
 
-    def update_jobs(self, jobs: Mapping[Job, Container[tuple[str, str]]], now: float) -> None:
+    def update_jobs(self, jobs: Mapping[Job, Wanted], now: float) -> None:
         """Take in some jobs, each with the services and tags that it should run."""
         for place, gone in self._gone.items():
             wanted = jobs.get(Job(place.service.namespace, gone.row.job))
             if wanted is None:
                 continue
-            is_wanted = (place.service.name, place.claim) in wanted
+            is_wanted = wanted.has(place.service.name, place.claim) and not self._is_renamed(place, gone.row.job)
             if is_wanted != gone.is_wanted:
                 gone.is_wanted, self.due = is_wanted, now
             if now < gone.review_at:
@@ -160,6 +160,12 @@ class Services:
             gone.review_at = inf
             if is_wanted:
                 gone.kept_until, gone.review_at = now + KEPT_SECONDS, now + KEPT_SECONDS - _REVIEW_SECONDS
+
+    def _is_renamed(self, place: _Place, job: str) -> bool:
+        """Whether another service of the same job has the tag now."""
+        namespace = place.service.namespace
+        others = (rows for key, rows in self.registrations.items() if key.namespace == namespace and key != place.service)
+        return any(row.job == job and place.claim in row.tags for rows in others for row in rows)
 
     def state(self, now: float) -> SourceState:
         if now < self.due and self._changes_seen == self.allocations.changes:

@@ -29,7 +29,7 @@ from pyminuteman._util.nurseries import open_background
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, Source, SourceError, SourceProblem, SourceState, SourceStatus, feeding
-from pyminuteman.sources.nomad.answers import Allocation, Registration, Report, Service
+from pyminuteman.sources.nomad.answers import Allocation, Registration, Report, Service, Wanted
 from pyminuteman.sources.nomad.api import Api, reason_of
 from pyminuteman.sources.nomad.events import Events
 from pyminuteman.sources.nomad.services import Job, Services
@@ -235,15 +235,15 @@ class _Run:
         self._services.update(reading, allocations, trio.current_time())
 
     async def _read_jobs(self) -> None:
-        jobs: dict[Job, frozenset[tuple[str, str]]] = {}
+        jobs: dict[Job, Wanted] = {}
 
         async def read_job(job: Job) -> None:
             try:
-                jobs[job] = await self._api.job(job.name, job.namespace) or frozenset()
+                jobs[job] = await self._api.job(job.name, job.namespace) or Wanted()
             except (HttpError, SourceError) as error:  # without an answer about it, the job counts as gone
                 if isinstance(error, HttpError) and error.status is None:
                     raise
-                jobs[job] = frozenset()
+                jobs[job] = Wanted()
 
         await _for_each(self._services.jobs_to_ask(trio.current_time()), read_job)
         self._services.update_jobs(jobs, trio.current_time())
@@ -260,9 +260,9 @@ class _Run:
         return replace(state, problems=tuple(sorted(problems)), unknown=state.unknown | ({None} if is_partial else set()))
 
     def _fix_for_events(self) -> str:
-        if self._events.is_off:
-            return f"Its event broker is off. {_BROKER_ON}"
-        return _MORE_RIGHTS if self._events.readable else f"{_MORE_RIGHTS}. {_BROKER_ON}"
+        if self._events.is_off is None:
+            return f"{_MORE_RIGHTS}. Or its event broker is off. {_BROKER_ON}"
+        return f"Its event broker is off. {_BROKER_ON}" if self._events.is_off else _MORE_RIGHTS
 
 
 async def _for_each(items: Iterable[_T], read: Callable[[_T], Awaitable[None]], readers: int = _READERS) -> None:

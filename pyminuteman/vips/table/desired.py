@@ -30,7 +30,7 @@ from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.choosing.source_health import FailureOrder, order_after, order_at_start
-from pyminuteman.vips.claims import Claim, Conflict, join
+from pyminuteman.vips.claims import Claim, Conflict, join, with_latest_places
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.resolution import (
     Adjustments,
@@ -65,6 +65,9 @@ class DesiredTable:
 
     ``own_addresses`` must be in canonical form. ``resolved`` counts the VIP resolutions so far.
     """
+
+    node = ""
+    """This node's id, as claims have it. To be set before the first claim."""
 
     def __init__(self, *, own_addresses: Iterable[str] = (), book: AddressBook | None = None) -> None:
         self.own_addresses = frozenset(own_addresses)
@@ -158,7 +161,7 @@ class DesiredTable:
 
     def _join(self, key: VIPKey) -> None:
         self._note_change(key)
-        vip, conflicts = join(self._claims[key]) if key in self._claims else (None, ())
+        vip, conflicts = join(with_latest_places(self._claims[key], self.node)) if key in self._claims else (None, ())
         if vip is not None:
             vip = _with_hosts(vip, self._host_addresses)
         if vip is None or key in self._to_hold:

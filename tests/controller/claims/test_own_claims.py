@@ -195,22 +195,26 @@ def test_a_rival_that_holds_the_vip_keeps_it_if_the_source_says_so(holder_wins: 
 
 
 @pytest.mark.parametrize(
-    ("named", "winner"),
+    ("claimed", "winner"),
     [
-        ([], "copy"),
-        ([""], "copy"),
-        (["web"], "web"),
-        (["copy"], "copy"),
-        (["web", "copy"], "web"),
-        (["web", "copy", "copy"], "copy"),
+        ("", "copy"),
+        (":2", "web"),  # from 0.10.0
+        ("web:9", "web"),
+        ("web:9 copy:1", "copy"),  # the first is stale
+        ("web:2 copy:1", "web"),
+        ("web:2 copy:1 copy:1", "copy"),
     ],
 )
-def test_of_two_services_of_one_principal_most_claims_decide_and_then_seniority(named: list[str], winner: str) -> None:
+def test_of_two_services_of_one_principal_most_claims_decide_and_then_seniority(claimed: str, winner: str) -> None:
+    def described(text: str) -> VIP:
+        service, _, port = text.partition(":")
+        return VIP(KEYS[0], (Backend("10.0.0.9", int(port)),), principal="a", service=service)
+
     policy = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
-    first, rival = (VIP(KEYS[0], ALLOWED, principal="a", service=service) for service in ("copy", "web"))
-    nodes = {NodeId(bytes([number]) * NodeId.SIZE): service for number, service in enumerate(named)}
-    claims = table(*((node, Claim(replace(first, service=service), "s", str(node))) for node, service in nodes.items()))
-    source = SourceSnapshot("s", SourceState((first,), rivals=(rival,), holder_wins=True, seniority={"web": 1, "copy": 2}))
+    nodes = {NodeId(bytes([number]) * NodeId.SIZE): text for number, text in enumerate(claimed.split())}
+    claims = table(*((node, Claim(described(text), "s", str(node))) for node, text in nodes.items()))
+    state = SourceState((described("copy:1"),), rivals=(described("web:2"),), holder_wins=True, seniority={"web": 1, "copy": 2})
     judge = DesiredStateBuilder(claims, DesiredTable(), policy)
-    found = at_once(own_claims([source], claims, node=ME, judge=judge, own_addresses={HERE}, hosts={THERE}, inherited=()))
+    sources = [SourceSnapshot("s", state)]
+    found = at_once(own_claims(sources, claims, node=ME, judge=judge, own_addresses={HERE}, hosts={THERE}, inherited=()))
     assert [accepted.service for accepted in found.accepted["s"]] == [winner]

@@ -10,8 +10,10 @@ from pyminuteman.sources.nomad.answers import (
     Registration,
     Report,
     Service,
+    Wanted,
     read_allocation,
     read_events,
+    read_job,
     read_registrations,
 )
 from pyminuteman.sources.nomad.services import KEPT_SECONDS, Services
@@ -65,8 +67,8 @@ def test_a_job_that_has_died_keeps_its_vip_for_as_long_as_it_asks_for_it(service
 
     tell(services, 10, {WEB: []})
     assert not services.jobs_to_ask(200)
-    assert all(after(now, {("web", PRODUCTION)}) == {"web": {}} for now in range(45, 3600, 45))
-    assert [after(now, ()) for now in range(3600, 3950, 45)][-1] == {}
+    assert all(after(now, Wanted(frozenset({("web", PRODUCTION)}))) == {"web": {}} for now in range(45, 3600, 45))
+    assert [after(now, Wanted()) for now in range(3600, 3950, 45)][-1] == {}
 
 
 def test_lost_instances_stay_only_while_they_are_the_last(services):
@@ -133,7 +135,7 @@ def only_backend(services, now=10):
 def located(answer, address=HOST, port=2000, label="http"):
     services = Services()
     allocations = {} if answer is None else {"a": read_allocation(answer)}
-    services.update({WEB: [Registration("a", address, port, frozenset({PRODUCTION}), label)]}, allocations, 0)
+    services.update({WEB: [Registration("a", address, port, frozenset({PRODUCTION}), (("task", label),))]}, allocations, 0)
     return only_backend(services) or " ".join(problem.reason for problem in services.state(10).problems)
 
 
@@ -197,6 +199,18 @@ def test_an_address_that_another_allocation_of_the_host_has_taken_is_not_used(st
     ):
         services.allocations.hear({"without a VIP": report})
         assert only_backend(services) == (f"{HOST}:1", local, False)
+
+
+@pytest.mark.parametrize(("owner", "label"), [("task", "api-http"), ("group-api", "api-http"), ("group-api", "http")])
+def test_a_ports_label_is_found_although_names_have_dashes(owner, label):
+    row = {"ID": f"_nomad-task-a1-{owner}-api-{label}", "AllocID": "a1", "ServiceName": "api", "CreateIndex": 1}
+    assert read_registrations([row])[0].label({"task", "group-api"}) == label
+
+
+def test_a_variable_in_a_jobs_service_or_tag_stands_for_anything():
+    block = {"Name": "${NOMAD_JOB_NAME}-web", "Tags": ["minuteman.vip=tcp://[fd00::1]:${NOMAD_META_port}"]}
+    wanted = read_job({"Status": "running", "TaskGroups": [{"Count": 1, "Services": [block]}]})
+    assert [wanted.has(name, "vip=tcp://[fd00::1]:80") for name in ("shop-web", "shop")] == [True, False]
 
 
 def test_a_repeated_event_brings_no_former_address_back():

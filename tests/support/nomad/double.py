@@ -59,7 +59,7 @@ class NomadDouble:
         self.jobs["default", job] = {"CreateIndex": self.index, "TaskGroups": [{"Name": "group", "Services": [block]}]}
         addresses = self._network_status(host, network)
         row = self.row(job, job, [f"minuteman.vip=tcp://{job}:80"] if tags is None else tags, port)
-        row |= {"ID": f"a{port}-{job}-{label}", "Address": HOSTS[host], "Port": port if label else 0}
+        row |= {"ID": f"a{port}-group-group-{job}-{label}", "Address": HOSTS[host], "Port": port if label else 0}
         if mode:
             inside = addresses["AddressIPv6" if mode == "alloc_ipv6" else "Address"]
             row |= {"Address": inside, "Port": 8080 if label == "http" else int(label)}
@@ -121,7 +121,13 @@ class NomadDouble:
         """A registration in a running allocation."""
         owner = {"ID": f"a{port}", "Namespace": namespace, "TaskGroup": "group", "Job": self.jobs.get((namespace, job))}
         self.allocations.setdefault(f"a{port}", allocation() | owner)
-        names = {"ID": f"a{port}-{name}-http", "JobID": job, "AllocID": f"a{port}", "Namespace": namespace, "ServiceName": name}
+        names = {
+            "ID": f"a{port}-group-group-{name}-http",
+            "JobID": job,
+            "AllocID": f"a{port}",
+            "Namespace": namespace,
+            "ServiceName": name,
+        }
         return names | {"Address": HOST, "Port": port, "Tags": tags, "CreateIndex": port}
 
     def stop(self, job: str, namespace: str = "default", *, purge: bool = False) -> None:

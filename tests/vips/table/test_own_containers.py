@@ -1,5 +1,9 @@
 """Where a host reaches the containers that it runs itself."""
 
+from dataclasses import replace
+
+import pytest
+
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 from pyminuteman.vips.resolution import Reach, Reason
@@ -32,3 +36,20 @@ def test_without_dockers_proxy_a_host_leaves_out_only_its_own_containers_that_ne
     for is_lacking in (False, True, False):
         table.lacks_docker_proxy = lambda is_lacking=is_lacking: is_lacking
         assert destinations(table) == (([NODE, OTHER], [Reason.NO_DOCKER_PROXY]) if is_lacking else ([NODE, NODE, OTHER], []))
+
+
+@pytest.mark.parametrize(
+    "claims",
+    ["a:web:2 me:web:3", "a:web:2 b:web:2 me:web:3", "a:web:2 b:web:3 c:web:3", "a::2 b::2 c:web:3"],
+    ids=["this node", "this node against most", "most nodes", "the newer release"],
+)
+def test_a_stale_claim_does_not_bring_a_tasks_former_address_back(claims):
+    def claim(node, service, number):
+        backend = Backend(NODE, 2000, agent=NODE, local=BackendKey(f"172.26.64.{number}", 80))
+        return Claim(replace(VIP.tcp("198.18.0.1", 80, [backend]), service=service), "nomad", node)
+
+    table = DesiredTable(own_addresses=[NODE])
+    table.node = "me"
+    table.replace(claim(*text.split(":")) for text in claims.split())
+    assert destinations(table) == (["172.26.64.3"], [])
+    assert not table.refresh(lambda _host: Reach.UP).conflicts
