@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -18,8 +19,15 @@ from pyminuteman.server.rendered import CachedBody, in_thread
 from pyminuteman.server.vip_changes import VIPChanges
 from pyminuteman.views.traffic import statistics_view
 from pyminuteman.views.vips import backends_view
+from pyminuteman.vips.model import InvalidVIPError, VIPKey
 
 _THREADS: Final = 2
+
+
+def _vip_keys(texts: Iterable[str]) -> Iterator[VIPKey]:
+    for text in texts:
+        with suppress(InvalidVIPError):  # it names no VIP, so there is nothing to list
+            yield VIPKey.parse(text)
 
 
 class Listings:
@@ -37,12 +45,14 @@ class Listings:
         self._statistics = CachedBody(observe, lambda observation: dump_chunks(statistics_view(observation)))
 
     async def backends(self, request: Request) -> Response:
-        """List all VIPs, or only those changed since ``since`` if that version is known."""
+        """List all VIPs, or only those changed since ``since`` if that version is known, and those named by ``of``."""
         since = request.query_params.get("since")
         if since is None:
             return response_with_tag(request, await self._backends.get(), JSON)
-        write = partial(self._write_backends, since=since)
-        return response_with_tag(request, await in_thread(write, await self._node.observe(), self._threads), JSON)
+        of = list(_vip_keys(request.query_params.getlist("of")))
+        observation = await self._node.observe(statistics=bool(of))
+        write = partial(self._write_backends, since=since, of=of)
+        return response_with_tag(request, await in_thread(write, observation, self._threads), JSON)
 
     async def statistics(self, request: Request) -> Response:
         """List all services; ``of`` limits which VIPs have their backends listed."""
@@ -57,10 +67,12 @@ class Listings:
             JSON,
         )
 
-    def _write_backends(self, observation: Observation, since: str = "") -> Iterator[bytes]:
+    def _write_backends(self, observation: Observation, since: str = "", of: Sequence[VIPKey] = ()) -> Iterator[bytes]:
         resolutions = observation.desired.resolutions
         with self._lock:  # runs in worker threads
             at = self._changes.update(resolutions)
             changed = self._changes.since(since) if since else None
         gone = [str(key) for key in changed or () if key not in resolutions]
+        if changed is not None:
+            changed = list(dict.fromkeys([*changed, *of]))
         return dump_chunks(backends_view(observation, changed, at=at, since=None if changed is None else since, gone=gone))

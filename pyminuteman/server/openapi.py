@@ -182,6 +182,12 @@ _READ_ERRORS: Final = ("400", "401", "403", "405", "421", "500", "503")
 _WRITE_ERRORS: Final = ("400", "401", "403", "404", "405", "408", "409", "413", "415", "421", "500", "503")
 
 
+_ALSO_OF: Final[Plain] = {
+    "name": "of",
+    "in": "query",
+    "schema": {"type": "array", "items": {"type": "string"}},
+    "description": "With `since`: list these VIPs too, even if they have not changed. All listed VIPs then have connections.",
+}
 _SINCE: Final[Plain] = {
     "name": "since",
     "in": "query",
@@ -345,7 +351,7 @@ def document() -> Plain:
             "/v1/members": _get("members", "All members", "Members"),
             "/v1/topology": _get("topology", "Nodes and links", "Topology"),
             "/v1/drains": _get("drains", "Drains, and the nodes that still have connections", "Drains"),
-            "/v1/backends": _get("backends", "VIPs with their backends, and why one is out", "Backends", _SINCE),
+            "/v1/backends": _get("backends", "VIPs with their backends, and why one is out", "Backends", _SINCE, _ALSO_OF),
             "/v1/vips": _get("vips", "VIPs in the shape of dcos-net", "LegacyVIPs"),
             "/v1/statistics": _get("statistics", "Connections, packets and bytes", "Statistics", _OF),
             "/v1/history": _get("history", "Traffic of each VIP over the last 15 minutes", "History"),

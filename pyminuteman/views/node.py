@@ -23,6 +23,7 @@ from pyminuteman.controller.status.snapshot import Observation, RunnerStatus, rf
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.places import places_of
 from pyminuteman.views.problems import node_state, problems, source_state
+from pyminuteman.views.since import Since, member_since
 from pyminuteman.views.summary import summary_view
 from pyminuteman.vips.choosing.containers import container_names, containers_of
 from pyminuteman.vips.resolution import BackendTarget
@@ -169,11 +170,11 @@ class _MemberIndex(NamedTuple):
     names: Names
 
 
-def _records(observation: Observation) -> Iterator[tuple[Record, MemberStatus, float]]:
-    """This node, then the others by name; each with its state and the Unix time when that began."""
-    yield observation.me, MemberStatus.ALIVE, observation.started_at
+def _records(observation: Observation) -> Iterator[tuple[Record, MemberStatus, Since]]:
+    """This node, then the others by name; each with its state and when that began."""
+    yield observation.me, MemberStatus.ALIVE, Since(observation.started_at)
     for member in sorted(observation.members.values(), key=lambda member: (member.record.name, member.record.id)):
-        yield member.record, member.status, observation.moment.wall_of(member.since)
+        yield member.record, member.status, member_since(observation, member)
 
 
 def members_view(observation: Observation) -> schema.Members:
@@ -182,7 +183,7 @@ def members_view(observation: Observation) -> schema.Members:
     return schema.Members(members=lazy_list(_member(observation, *row, index) for row in _records(observation)))
 
 
-def _member(observation: Observation, record: Record, status: MemberStatus, since: float, index: _MemberIndex) -> schema.Member:
+def _member(observation: Observation, record: Record, status: MemberStatus, since: Since, index: _MemberIndex) -> schema.Member:
     drain = observation.node_drains.get(record.id)
     neighbours = observation.neighbours if record.id == observation.me.id else record.neighbours
     return schema.Member(
@@ -190,7 +191,8 @@ def _member(observation: Observation, record: Record, status: MemberStatus, sinc
         name=record.name,
         label=index.names(record.id),
         status=status.value,
-        since=rfc3339(since),
+        since=rfc3339(since.at),
+        since_at_least=since.at_least,
         endpoint=str(record.endpoint),
         addresses=list(record.addresses),
         tags=dict(record.tags),

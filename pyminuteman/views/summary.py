@@ -15,6 +15,7 @@ from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.views.problems.cluster import troubled_members
 from pyminuteman.views.problems.vips import idle_vips, shortage, shown_name, troubled_vips
+from pyminuteman.views.since import Since, backend_since, member_since
 from pyminuteman.vips.choosing.containers import with_containers
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.naming.names import vip_name
@@ -97,25 +98,28 @@ def _truncate(findings: Sequence[schema.Finding], noun: str, total: int = 0) -> 
 def _problem(observation: Observation, problem: schema.Problem) -> schema.Finding:
     if problem.kind != "isolated":
         return schema.Finding("problem", problem.text, None, None, None)
-    since = min(
-        (member.since for member in observation.members.values() if member.status is MemberStatus.UNHEARD), default=None
-    )
-    return schema.Finding("unheard", problem.text, observation.moment.text(since), None, None)
+    unheard = [member for member in observation.members.values() if member.status is MemberStatus.UNHEARD]
+    return _finding("unheard", problem.text, _earliest([member_since(observation, member) for member in unheard]))
+
+
+def _finding(state: str, text: str, since: Since | None, *, node: str | None = None, vip: str | None = None) -> schema.Finding:
+    if since is None:
+        return schema.Finding(state, text, None, node, vip)
+    return schema.Finding(state, text, rfc3339(since.at), node, vip, since.at_least)
+
+
+def _earliest(times: Sequence[Since]) -> Since | None:
+    return Since(min(times).at, any(since.at_least for since in times)) if times else None
 
 
 def _nodes(observation: Observation) -> list[schema.Finding]:
     """Findings for nodes that are not alive."""
     names = observation.names()
-    return [
-        schema.Finding(
-            state := member.status.value,
-            f"{(name := names(member.record.id))} {state}",
-            observation.moment.text(member.since),
-            name,
-            None,
-        )
-        for member in troubled_members(observation)
-    ]
+    findings = []
+    for member in troubled_members(observation):
+        name, state = names(member.record.id), member.status.value
+        findings.append(_finding(state, f"{name} {state}", member_since(observation, member), node=name))
+    return findings
 
 
 def _vips(observation: Observation, troubled: Sequence[tuple[str, VIPKey, Resolution]]) -> list[schema.Finding]:
@@ -124,17 +128,19 @@ def _vips(observation: Observation, troubled: Sequence[tuple[str, VIPKey, Resolu
 
 def _vip(observation: Observation, state: str, resolution: Resolution) -> schema.Finding:
     vip = resolution.vip
-    return schema.Finding(
-        state, f"{shown_name(vip)}{shortage(resolution)}", _since(observation, resolution), None, str(vip.key)
-    )
+    return _finding(state, f"{shown_name(vip)}{shortage(resolution)}", _since(observation, resolution), vip=str(vip.key))
 
 
-def _since(observation: Observation, resolution: Resolution) -> str | None:
+def _since(observation: Observation, resolution: Resolution) -> Since | None:
     """When the first of a VIP's failing backends failed; for a VIP that is down, the last."""
-    times = list(filter(None, (observation.since(resolution.vip.key, backend) for backend in failing(resolution))))
-    if not times:
-        return None
-    return rfc3339(min(times) if count_working(resolution) else max(times))
+    vip, reasons, hosts = resolution.vip, failing(resolution), observation.nodes_by_address()
+    found = (
+        backend_since(observation, vip.key, backend.key, reasons[backend.key], host=hosts.get(backend.agent))
+        for backend in vip.backends
+        if backend.key in reasons
+    )
+    times = [since for since in found if since is not None]
+    return _earliest(times) if count_working(resolution) else max(times, default=None)
 
 
 def _drained(observation: Observation) -> list[schema.Finding]:

@@ -21,6 +21,7 @@ from pyminuteman.ipvs import Destination, Protocol, ServiceKey
 from pyminuteman.ipvs.statistics import Connections
 from pyminuteman.membership import Record
 from pyminuteman.views.node import lazy_list, mark_view
+from pyminuteman.views.since import backend_since
 from pyminuteman.views.vip_state import vip_state
 from pyminuteman.vips.choosing.host_names import keys_of
 from pyminuteman.vips.choosing.places import place_inside
@@ -224,8 +225,9 @@ class _ViewBuilder:
         connections = [kernel.connections[pair] for pair in pairs if pair in kernel.connections]
         # A backend that is out has no kernel row, but its failed connections still matter.
         outcomes = [observation.outcomes[pair] for pair in pairs if pair in observation.outcomes]
-        since = observation.since(vip, key)
         agent: Record | None = self.nodes.get(backend.agent) if backend.agent else None
+        reason = None if exclusion is None else exclusion.reason
+        since = backend_since(observation, vip, key, reason, host=agent, drain=drain, weight=None if mark is None else mark[1])
         return schema.Backend(
             address=key.address,
             port=key.port,
@@ -242,7 +244,8 @@ class _ViewBuilder:
             weight_set=None if mark is None else _set_weight(*mark),
             connections=_connections(connections) if connections and row is not None else None,
             outcomes=_outcomes(outcomes) if outcomes else None,
-            since=None if since is None else rfc3339(since),
+            since=None if since is None else rfc3339(since.at),
+            since_at_least=since is not None and since.at_least,
             last_check=self.last_check(
                 vip, key, others=kernel.all_fail or (exclusion is not None and exclusion.reason is Reason.UNHEALTHY)
             ),

@@ -264,6 +264,8 @@ async def test_backends_since_lists_only_changes(tmp_path: Path) -> None:
         assert (first["since"], first["gone"], len(first["vips"])) == (None, [], 2)
         same = await client.json("GET", f"/v1/backends?since={first['at']}")
         assert (same["since"], same["vips"], same["at"]) == (first["at"], [], first["at"])
+        asked = await client.json("GET", f"/v1/backends?since={first['at']}&of={WEB}&of={WEB}&of=x&of=tcp://11.9.9.9:1")
+        assert (asked["vips"], asked["gone"]) == (first["vips"][:1], [])
         web, named = double.seen.desired.resolutions.values()
         double.seen = replace(double.seen, desired=replace(double.seen.desired, resolutions={WEB: replace(web)}))
         then = await client.json("GET", f"/v1/backends?since={first['at']}")
