@@ -17,7 +17,7 @@ from tests.support.page_cluster import PageCluster
 
 
 class PageServer:
-    """``cluster`` may be changed, or replaced, at any time; call :meth:`tell` after events were said."""
+    """``cluster`` may be changed, or replaced, at any time."""
 
     def __init__(self, cluster: PageCluster) -> None:
         self.cluster = cluster
@@ -25,49 +25,36 @@ class PageServer:
         self.failing: set[str] = set()
         """Paths that are answered with status 503."""
         self.hanging: set[str] = set()
-        """Paths whose answers wait until they are taken out of this set; call :meth:`tell` then."""
-        self.deaf_before = 0
-        """The first so many streams stay open, and deliver nothing more."""
+        """Paths whose answers wait until they are taken out of this set; call :meth:`wake` then."""
         self.unreachable = False
         """Every connection is closed without an answer."""
         self.faults = False
         """Whether the console may speak of requests that failed."""
         self.asked: list[str] = []
-        self.resumed_from: list[str | None] = []
-        """The header Last-Event-ID of each stream."""
         self.changed = threading.Condition()
         self._told: dict[str, dict[str, str]] = {}
-        self.generation = 0
-        self.farewell = False
         self.port = 0
 
     @property
     def url(self) -> str:
         return f"http://127.0.0.1:{self.port}/"
 
-    def tell(self) -> None:
-        """Wake the streams: there are new events."""
+    def wake(self) -> None:
+        """Let the requests that hang look again whether they must."""
         with self.changed:
-            self.changed.notify_all()
-
-    def cut(self, farewell: bool = False) -> None:
-        """End every stream, with the event ``bye`` or without a word."""
-        with self.changed:
-            self.generation += 1
-            self.farewell = farewell
             self.changed.notify_all()
 
     def page(self) -> bytes:
         return self._page.render(**self.cluster.parts(), at=datetime.now(UTC)).encode()
 
-    def _since(self, body: dict[str, Any], since: str) -> dict[str, Any]:
+    def _since(self, body: dict[str, Any], since: str, of: list[str]) -> dict[str, Any]:
         """What has changed of the VIPs, as far as that answer is known."""
         vips = {vip["vip"]: json.dumps(vip) for vip in body["vips"]}
         before, at = self._told.get(since), f"x-{len(self._told)}"
         self._told[at] = vips
         if before is None:
             return {**body, "at": at, "since": None, "gone": []}
-        changed = [json.loads(vip) for key, vip in vips.items() if before.get(key) != vip]
+        changed = [json.loads(vip) for key, vip in vips.items() if before.get(key) != vip or key in of]
         return {**body, "vips": changed, "at": at, "since": since, "gone": [key for key in before if key not in vips]}
 
     def answer(self, path: str, query: dict[str, list[str]]) -> tuple[str, bytes] | None:
@@ -85,7 +72,7 @@ class PageServer:
             return None
         body: dict[str, Any] = getattr(self.cluster, name)()
         if name == "backends":
-            body = self._since(body, query.get("since", [""])[0])
+            body = self._since(body, query.get("since", [""])[0], query.get("of", []))
         return "application/json", json.dumps(body).encode()
 
 
@@ -105,8 +92,6 @@ class _Handler(BaseHTTPRequestHandler):
             return
         if parts.path in page.failing:
             self._send(503, "application/json", b'{"error":{"code":"busy","message":"the table is being read","hint":""}}')
-        elif parts.path == "/v1/events" and "format" not in query:
-            self._stream()
         elif (found := page.answer(parts.path, query)) is None:
             self._send(404, "application/json", b'{"error":{"code":"not_found","message":"no such thing","hint":""}}')
         else:
@@ -121,32 +106,6 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("X-Content-Type-Options", "nosniff")
         self.end_headers()
         self.wfile.write(body)
-
-    def _stream(self) -> None:
-        page = self.server.page
-        resumed = self.headers["Last-Event-ID"]
-        page.resumed_from.append(resumed)
-        position = len(page.resumed_from)
-        self.close_connection = True
-        self.send_response(200)
-        self.send_header("Content-Type", "text/event-stream")
-        self.send_header("Connection", "close")
-        self.end_headers()
-        self.wfile.write(b"retry: 200\n\n")
-        generation = page.generation
-        life, _, number = (resumed or "").rpartition("-")
-        last = len(page.cluster.events) if not number else int(number) if life == page.cluster.life else 0
-        while page.generation == generation:
-            for event in page.cluster.events[last:] if position > page.deaf_before else ():
-                self.wfile.write(
-                    f"id: {page.cluster.life}-{event['id']}\nevent: {event['kind']}\ndata: {json.dumps(event)}\n\n".encode()
-                )
-            last = len(page.cluster.events)
-            with page.changed:
-                if page.generation == generation and len(page.cluster.events) == last:
-                    page.changed.wait()
-        if page.farewell:
-            self.wfile.write(b"event: bye\ndata: {}\n\n")
 
     def log_message(self, *_: object) -> None:
         """The test has the list of what was asked."""
@@ -175,7 +134,7 @@ def page_server(cluster: PageCluster) -> Iterator[PageServer]:
         yield page
     finally:
         page.unreachable = True
-        page.cut()
+        page.wake()
         server.shutdown()
         thread.join()
         server.server_close()

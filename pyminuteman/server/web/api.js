@@ -1,6 +1,7 @@
 // What the daemon tells, fetched from where the page came from: each answer at most once a second, one request of a kind at a time, with a
 // deadline. A kind that fails is asked again, ever less often, and what it said last stays, with the time it is of. What takes the daemon long
 // is asked for less often, but after a few seconds at the latest: one slow answer may be the network's fault.
+// No request stays open, because all tabs of one daemon share six connections. A hidden tab asks for nothing.
 
 const VERSION = 1;
 const DEADLINE_MS = 10000;
@@ -10,9 +11,23 @@ const APART_MOST_MS = 3000;
 const LATE_MS = 5000; // longer than the longest pause, so that a pause alone is never reported
 const AGAIN_FIRST_MS = 1000;
 const AGAIN_MOST_MS = 4000;
+const SILENT_MS = 7000; // without any answer for so long, the daemon is lost
+const FAILING_MS = 3000; // the same while requests fail: one failure may be the network's fault
+const STEP_MOST_MS = 1000; // app.js reads the clock twice as often
+
+let [awakeMs, readAt] = [0, Date.now()];
+
+// A clock that stops while the tab is hidden, the computer sleeps or the browser is stuck. The daemon is not to blame for that time.
+function awake() {
+  const now = Date.now();
+  if (!document.hidden) awakeMs += Math.min(Math.max(now - readAt, 0), STEP_MOST_MS);
+  readAt = now;
+  return awakeMs;
+}
 
 async function answer(url) {
-  const response = await fetch(url, {
+  const here = location.origin + location.pathname; // without a password, which fetch would refuse
+  const response = await fetch(new URL(url, here), {
     headers: { Accept: "application/json" },
     cache: "no-cache",
     signal: AbortSignal.timeout(DEADLINE_MS),
@@ -24,7 +39,7 @@ async function answer(url) {
     } catch {
       // no JSON, or none of ours
     }
-    throw new Error(said ? `${response.status}, ${said}` : `status ${response.status}`);
+    throw new Error(said ? `${response.status}, ${said}` : `status ${response.status}`, { cause: response.status });
   }
   const body = await response.json();
   if (body.version !== VERSION) throw new Error(`version ${body.version} of the API is unknown to this page: reload the page`);
@@ -41,7 +56,9 @@ class Feed {
     this.took = 0;
     this.data = null;
     this.goodAt = null; // of the last good answer
+    this.heardAt = 0; // the same by the clock `awake`
     this.error = "";
+    this.isRefused = false; // for lack of a valid token
     this.failures = 0;
     this.wanted = false;
     this.wantedAt = null; // since when the data may be out of date
@@ -53,13 +70,22 @@ class Feed {
   // Ask when it is time. Asking while a request runs means another after it, for that one may be from before the change.
   refresh() {
     this.wanted = true;
-    this.wantedAt ??= performance.now();
+    this.wantedAt ??= awake();
     this.arm();
+  }
+
+  get dueMs() {
+    return this.wantedAt === null ? 0 : awake() - this.wantedAt;
   }
 
   // Whether an answer has been due for so long that the data cannot be called current.
   get late() {
-    return this.wantedAt !== null && performance.now() - this.wantedAt > LATE_MS;
+    return this.dueMs > LATE_MS;
+  }
+
+  // Whether even a busy daemon would have answered by now.
+  get overdue() {
+    return this.dueMs > DEADLINE_MS;
   }
 
   arm() {
@@ -84,20 +110,27 @@ class Feed {
     this.wanted = false;
     this.running = true;
     this.startedAt = performance.now();
+    const [began, beganAwake] = [Date.now(), awake()];
     let good = false;
     try {
       const said = await answer(typeof this.url === "string" ? this.url : this.url(this.data));
       this.data = this.merge ? this.merge(this.data, said) : said;
       this.took = performance.now() - this.startedAt;
-      this.goodAt = Date.now() - this.took; // the answer may have been on its way for all that time
-      this.wantedAt = this.wanted ? this.startedAt : null;
+      this.goodAt = began; // the answer may have been on its way for all that time
+      this.heardAt = awake();
+      this.wantedAt = this.wanted ? beganAwake : null;
       this.error = "";
+      this.isRefused = false;
       this.failures = 0;
       good = true;
     } catch (error) {
-      this.error = error.name === "TimeoutError" ? `no answer within ${DEADLINE_MS / 1000} s` : error.message;
-      this.failures += 1;
       this.wanted = true;
+      const hasSlept = Date.now() - began > awake() - beganAwake + STEP_MOST_MS; // which breaks requests, so only the next one counts
+      if (!hasSlept || this.data === null) {
+        this.error = error.name === "TimeoutError" ? `no answer within ${DEADLINE_MS / 1000} s` : error.message;
+        this.isRefused = error.cause === 401;
+        this.failures += 1;
+      }
     }
     this.running = false;
     this.tell(this, good);
@@ -106,7 +139,9 @@ class Feed {
 }
 
 export class Feeds {
-  constructor(urls, merges, tell) {
+  // `pulse` names the kind that is asked for all the time.
+  constructor(urls, merges, pulse, tell) {
+    this.pulse = pulse;
     this.all = Object.fromEntries(Object.entries(urls).map(([name, url]) => [name, new Feed(name, url, merges[name], tell)]));
   }
 
@@ -117,6 +152,16 @@ export class Feeds {
   hurry() {
     for (const feed of Object.values(this.all)) feed.hurry();
   }
-}
 
-export { answer };
+  // Whether the daemon has stopped answering. Any answer shows that it has not, so one that is only busy is not lost.
+  get isLost() {
+    const all = Object.values(this.all);
+    const silentMs = awake() - Math.max(...all.map((feed) => feed.heardAt));
+    return silentMs > (this.all[this.pulse].error ? FAILING_MS : SILENT_MS);
+  }
+
+  // Whether the last answer is old, as it is when a tab is shown again.
+  get isBehind() {
+    return Date.now() - this.all[this.pulse].goodAt > SILENT_MS;
+  }
+}

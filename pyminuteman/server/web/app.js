@@ -1,30 +1,31 @@
-// Takes over the page that the server rendered, and keeps it up to date. Events say when to ask again; statistics are asked for every two
-// seconds while somebody looks; all else is asked for every half a minute, for ages and links change without an event. The page is called live
-// only while no answer is overdue, and the stream of events is keeping up.
+// Takes over the page that the server rendered, and keeps it up to date. It asks for new events every two seconds, which costs the daemon
+// little, and they say what to ask for again. Statistics and the open VIPs are asked for every three seconds; all else every half a minute,
+// for ages and links change without an event. The page is called live only while no answer is overdue.
 
 import { Feeds } from "./api.js";
 import { Backends } from "./backends.js";
 import { mark, part, setMark, setText } from "./dom.js";
 import { Events } from "./events.js";
-import { clock } from "./format.js";
+import { when, zone } from "./format.js";
 import { Graph } from "./graph.js";
 import { Links } from "./links.js";
 import { Members } from "./members.js";
 import { Overview } from "./overview.js";
 import { VIPs } from "./vips.js";
 
-const STATISTICS_MS = 2000;
+const EVENTS_MS = 2000;
+const COUNTERS_MS = 3000;
 const ALL_MS = 30000;
 const WATCH_MS = 500;
-const CHECK_MS = 4000;
 const THEMES = { system: "System", light: "Light", dark: "Dark" };
 const THEME_KEY = "minuteman-theme";
 
 const overview = new Overview();
 const graph = new Graph();
-const vips = new VIPs();
+const vips = new VIPs(refreshWatched);
 const members = new Members();
 const backends = new Backends();
+const events = new Events({ arrived, missed: refreshAll });
 const links = new Links({
   vip: (name, bringOut) => vips.line(name, bringOut),
   node: (name, bringOut) => members.row(name, bringOut),
@@ -33,12 +34,12 @@ const URLS = {
   status: "v1/status",
   members: "v1/members",
   topology: "v1/topology",
-  backends: (known) => backends.url(known),
+  backends: (known) => backends.url(known, vips.watched),
   statistics: () => `v1/statistics${vips.opened}`,
   history: "v1/history",
+  events: () => events.url,
 };
-const feeds = new Feeds(URLS, { backends: (known, said) => backends.merge(known, said) }, answered);
-const events = new Events({ arrived, stateChanged: streamChanged });
+const feeds = new Feeds(URLS, { backends: (known, said) => backends.merge(known, said) }, "events", answered);
 
 const show = {
   status: (data) => overview.update(data),
@@ -53,12 +54,14 @@ const show = {
   },
   statistics: (data) => vips.live(data),
   history: (data) => vips.past(data),
+  events: (data) => events.update(data),
 };
 
 function answered(feed, good) {
   if (good) {
     try {
       show[feed.name](feed.data);
+      setText(part("zone"), `times in ${zone()}`); // those that the server rendered are in UTC
     } catch (error) {
       console.error(`what ${feed.url} said could not be shown`, error);
       feed.error = "its answer could not be shown";
@@ -68,9 +71,8 @@ function answered(feed, good) {
   showConnection();
 }
 
-function streamChanged(again) {
-  if (again) feeds.hurry(); // whatever has changed meanwhile
-  showConnection();
+function refreshWatched() {
+  if (backends.due(vips.watched).length) feeds.refresh("backends");
 }
 
 function refreshAll() {
@@ -89,31 +91,45 @@ const connection = mark("waiting", "connecting");
 connection.classList.add("connection-mark");
 part("connection").replaceChildren(connection);
 
+let wasLost = false;
+
+// Why the state is unknown, for the first line; empty if it is known. `heardAt` is the time of the last answer, if there was one.
+function whyUnknown(isLost, heardAt) {
+  const { status, events: pulse } = feeds.all;
+  if (pulse.isRefused) return "The daemon no longer accepts your token. Reload the page to log in again.";
+  if (isLost) return heardAt ? `The daemon has not answered since ${when(heardAt)}.` : "The daemon does not answer.";
+  if (status.overdue) return `The daemon has not reported its state${status.goodAt ? ` since ${when(status.goodAt)}` : ""}.`;
+  return "";
+}
+
 // One line for what one has to know before trusting the page: whether this is now.
 function showConnection() {
   const all = Object.values(feeds.all);
   const failing = all.filter((feed) => feed.error);
   const late = all.filter((feed) => feed.late && feed.goodAt !== null);
   const times = all.map((feed) => feed.goodAt).filter((at) => at !== null);
-  const broken = failing.length === all.length || (!events.open && failing.length > 0);
+  const heardAt = Math.max(0, ...times);
+  const isLost = feeds.isLost;
   let [word, text] = ["good", "live"];
-  if (broken) {
-    [word, text] = [
-      "down",
-      times.length ? `connection lost, showing data from ${clock(Math.max(...times))}` : `no answer: ${failing[0].error}`,
-    ];
-  } else if (failing.length) {
+  if (feeds.all.events.isRefused) [word, text] = ["down", "logged out"];
+  else if (isLost && heardAt) [word, text] = ["down", `connection lost, showing data from ${when(heardAt)}`];
+  else if (isLost) [word, text] = ["down", failing.length ? `no answer: ${failing[0].error}` : "no answer"];
+  else if (failing.length) {
     const known = failing.map((feed) => feed.goodAt).filter((at) => at !== null);
-    const shown = known.length ? `; showing its data from ${clock(Math.min(...known))}` : "";
+    const shown = known.length ? `; showing its data from ${when(Math.min(...known))}` : "";
     [word, text] = ["suspect", `no answer: ${failing.map((feed) => `${feed.name} (${feed.error})`).join(", ")}${shown}`];
   } else if (late.length) {
     const oldest = Math.min(...late.map((feed) => feed.goodAt));
-    [word, text] = ["suspect", `waiting for an answer, showing data from ${clock(oldest)}`];
+    [word, text] = ["suspect", `waiting for an answer, showing data from ${when(oldest)}`];
   } else if (times.length < all.length) [word, text] = ["waiting", "connecting"];
-  else if (!events.open) [word, text] = ["suspect", "reconnecting to the event stream"];
+  else if (feeds.isBehind) [word, text] = ["waiting", `catching up, showing data from ${when(feeds.all.events.goodAt)}`];
   setMark(connection, word, text);
-  document.documentElement.classList.toggle("stale", broken);
-  overview.summary.setLost(broken || late.includes(feeds.all.status));
+  const unknown = whyUnknown(isLost, heardAt);
+  document.documentElement.classList.toggle("stale", unknown !== "");
+  overview.summary.setUnknown(unknown);
+  vips.showAges();
+  if (wasLost && !isLost) feeds.hurry(); // whatever has changed meanwhile
+  wasLost = isLost;
 }
 
 function themes() {
@@ -139,12 +155,15 @@ function themes() {
 
 themes();
 feeds.refresh(...Object.keys(URLS));
-events.connect();
-setInterval(() => feeds.refresh("statistics"), STATISTICS_MS);
-setInterval(() => (events.open ? events.check() : refreshAll()), CHECK_MS);
+setInterval(() => feeds.refresh("events"), EVENTS_MS);
+setInterval(() => {
+  feeds.refresh("statistics");
+  refreshWatched(); // together, so that the daemon reads the kernel's counters once for both
+}, COUNTERS_MS);
 setInterval(showConnection, WATCH_MS); // a request that hangs causes no other call
 setInterval(refreshAll, ALL_MS);
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden) feeds.hurry();
+  showConnection();
 });
 addEventListener("online", () => feeds.hurry());

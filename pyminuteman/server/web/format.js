@@ -1,6 +1,7 @@
 // Numbers and times as people read them.
 
 const collator = new Intl.Collator("en", { numeric: true });
+const zones = new Intl.DateTimeFormat("en", { timeZoneName: "short" });
 
 // Sorts n2 before n10.
 export const natural = (one, other) => collator.compare(one, other) || (one < other ? -1 : one > other ? 1 : 0);
@@ -23,7 +24,7 @@ export const bytes = (number) => (Number.isFinite(number) ? (number < 1000 ? `${
 
 const pad = (number) => String(number).padStart(2, "0");
 
-export function clock(moment) {
+function clock(moment) {
   const at = new Date(moment);
   return Number.isNaN(at.getTime()) ? "-" : `${pad(at.getHours())}:${pad(at.getMinutes())}:${pad(at.getSeconds())}`;
 }
@@ -35,6 +36,18 @@ export function when(moment) {
   const today = at.toDateString() === new Date().toDateString();
   return today ? clock(at) : `${pad(at.getMonth() + 1)}-${pad(at.getDate())} ${clock(at)}`;
 }
+
+// The zone of these times: UTC, GMT+1, EST.
+export const zone = () => zones.formatToParts().find(({ type }) => type === "timeZoneName").value;
+
+// The word before the time of a member, a backend or a finding.
+export const sinceWord = (row) => (row.since_at_least ? "at least since" : "since");
+
+// Who made a drain or set a weight, and why. page.py has this too.
+export const signed = ({ by, reason }) => (reason ? `${by}: ${reason}` : by);
+
+// For comparing what people type: without case and accents.
+export const folded = (text) => text.normalize("NFKD").replace(/\p{M}/gu, "").toLowerCase();
 
 // 0.2 ms, 35 ms, 1.1 s
 export const duration = (seconds) =>

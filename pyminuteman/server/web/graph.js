@@ -4,7 +4,7 @@
 // in words beside it. The table of members says the same, and more.
 
 import { SHAPES, h, keyed, mark, set, setNote, setText, takeOver } from "./dom.js";
-import { natural, plural, when } from "./format.js";
+import { natural, plural, signed, sinceWord, when } from "./format.js";
 import { Layout } from "./layout.js";
 
 const LABELLED_MOST = 60; // nodes; above, only the remarkable ones have their names beside them
@@ -129,10 +129,10 @@ export class Graph {
       setText(this.about, words || this.about.textContent);
       return;
     }
-    const parts = [`${node.label}: ${node.status}${member ? ` since ${when(member.since)}` : ""}`, plural(node.backends, "backend")];
+    const parts = [`${node.label}: ${node.status}${member ? ` ${sinceWord(member)} ${when(member.since)}` : ""}`, plural(node.backends, "backend")];
     if (member) parts.push(member.endpoint);
     if (member && !["down", "left"].includes(node.status)) parts.push(plural(member.neighbours.length, "link"));
-    if (member?.drain) parts.push(`drained by ${member.drain.by}: ${member.drain.reason}`);
+    if (member?.drain) parts.push(`drained by ${signed(member.drain)}`);
     else if (node.drained) parts.push("drained");
     setText(this.about, parts.join(" · "));
   }

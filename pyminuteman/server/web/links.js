@@ -26,6 +26,7 @@ export class Links {
     } catch {
       this.wanted = [kind, name]; // no encoding: a percent sign in the name
     }
+    history.scrollRestoration = this.wanted ? "manual" : "auto"; // after a reload, the old position is that of another row
     this.arrived = false;
     this.look(!this.isFirst);
     this.isFirst = false;

@@ -1,7 +1,7 @@
 // The first line: whether anything is wrong, since when, and whom it affects. Without a connection nobody knows.
 
 import { TROUBLES, VIP_WORDS, h, part, shape } from "./dom.js";
-import { when } from "./format.js";
+import { sinceWord, when } from "./format.js";
 import { fragment } from "./links.js";
 
 const OF_NODES = ["down", "suspect", "unheard"];
@@ -22,7 +22,8 @@ const items = (findings, firsts) =>
     const { state, text, since, node } = finding;
     const href = target(finding, firsts);
     const hasTime = since && (node || !findings.some((other) => other.node));
-    const time = hasTime ? h("span", { class: "since" }, " since ", h("time", { datetime: since, title: since }, when(since))) : null;
+    const moment = hasTime && h("time", { datetime: since, title: since }, when(since));
+    const time = hasTime ? h("span", { class: "since" }, ` ${sinceWord(finding)} `, moment) : null;
     return h("li", { class: `is-${state}` }, href ? h("a", { href }, text) : text, time);
   });
 
@@ -30,7 +31,8 @@ export class Summary {
   constructor() {
     this.place = part("summary");
     this.title = document.title.replace(/^! /, "");
-    this.lost = false;
+    this.rendered = { verdict: this.place.dataset.verdict, lines: [...this.place.children].slice(1) }; // until the API answers
+    this.unknown = "";
     this.known = null;
     this.firsts = {};
   }
@@ -46,27 +48,32 @@ export class Summary {
     this.show();
   }
 
-  // Whether the connection is; what is known stays, and is not said to be so now.
-  setLost(lost) {
-    if (lost === this.lost) return;
-    this.lost = lost;
+  // Why the present state is unknown, or nothing. What is known stays, and is not said to be so now.
+  setUnknown(why) {
+    if (why === this.unknown) return;
+    this.unknown = why;
     this.show();
   }
 
-  show() {
-    const all = JSON.stringify([this.lost, this.known, this.firsts]);
-    if (!this.known || all === this.all) return; // a link that has the focus keeps it
-    this.all = all;
-    const { verdict, text, findings, brief = findings, drained } = this.known; // an open page can outlast a downgrade
-    const now = this.lost ? "unknown" : verdict;
-    this.place.className = `summary is-${now}`;
-    this.place.replaceChildren(
-      shape(now),
+  lines() {
+    if (!this.known) return this.rendered.lines;
+    const { text, findings, brief = findings, drained } = this.known; // an open page can outlast a downgrade
+    return [
       brief.length
         ? h("ul", { class: "findings", "aria-label": "What is wrong" }, ...items(brief, this.firsts))
-        : h("p", { class: "findings" }, this.lost ? `The current state is unknown. Last known: ${text}` : text),
+        : h("p", { class: "findings" }, text),
       ...(drained.length ? [h("ul", { class: "drained", "aria-label": "Drained" }, ...items(drained, this.firsts))] : []),
-    );
+    ];
+  }
+
+  show() {
+    const all = JSON.stringify([this.unknown, this.known, this.firsts]);
+    if (all === this.all) return; // a link that has the focus keeps it
+    this.all = all;
+    const now = this.unknown ? "unknown" : (this.known ?? this.rendered).verdict;
+    const warning = this.unknown ? [h("p", { class: "lost" }, h("strong", {}, this.unknown), " Last known:")] : [];
+    this.place.className = `summary is-${now}`;
+    this.place.replaceChildren(shape(now), ...warning, ...this.lines());
     document.title = (now === "good" ? "" : "! ") + this.title;
   }
 }

@@ -1,7 +1,7 @@
 // Tables, as page.json describes them: the same columns as in the page that the server rendered, and some that only scripts can fill.
 
 import { h, keyed, mark, set, setText } from "./dom.js";
-import { when } from "./format.js";
+import { signed, sinceWord, when } from "./format.js";
 import { fragment } from "./links.js";
 
 const time = (moment) => h("time", { datetime: moment, title: moment }, when(moment));
@@ -11,6 +11,8 @@ const node = (name) => (name ? h("a", { href: fragment("node", name) }, name) : 
 const FORMS = {
   mark: (word) => mark(word),
   time: (moment) => (moment ? time(moment) : "-"),
+  since: (moment, row) =>
+    row.since_at_least ? h("span", {}, h("span", { class: "at-least" }, sinceWord(row)), " ", time(moment)) : FORMS.time(moment),
   node,
   holder: (name) => (name ? node(name) : mark("failed", "no holder")),
   member: (name, row) =>
@@ -27,7 +29,7 @@ const FORMS = {
     if (!check) return row.health ? "not yet" : "by another node"; // nodes tell each other only of failures
     return h("span", {}, mark(check.passed ? "passed" : "failed"), " ", check.at ? time(check.at) : `on ${check.node}`);
   },
-  drain: (drain, row) => (drain ? mark("drained", `by ${drain.by}: ${drain.reason}`) : row.drained ? mark("drained") : null),
+  drain: (drain, row) => (drain ? mark("drained", `by ${signed(drain)}`) : row.drained ? mark("drained") : null),
 };
 
 // A table with a caption for those who hear it, in a frame that scrolls, and is a stop for Tab, where the table is too wide for it.

@@ -2,7 +2,7 @@
 // a table is made when it is opened, and curves are drawn where they are seen, so that thousands of backends cost what is on the screen.
 
 import { COLUMNS, TROUBLES, VIP_WORDS, h, keyed, mark, set, setMark, setNote, setText, takeOver, tools } from "./dom.js";
-import { bytes, count, natural, plural } from "./format.js";
+import { age, bytes, count, folded, natural, plural, signed } from "./format.js";
 import { fragment } from "./links.js";
 import { ROWS_FIRST, worstFirst } from "./members.js";
 import { draw, sparkline } from "./sparkline.js";
@@ -13,8 +13,10 @@ const OPEN_MOST = 15; // backends in all, up to which every table stands open (a
 const FOUND_MOST = 60; // and of those that a filter has found
 const LINES_FIRST = 200;
 const NAMED_MOST = 100; // open lines that a request names; of more, the statistics of all backends are asked for
+const CURRENT_MS = 5000; // an open line that is older shows its age
 const roomy = matchMedia("(min-width: 40.01rem)"); // elsewhere a closed line says enough, and a table pushes all else away
 const NOT_IN = ["failed", "drained", "idle"]; // the worst first
+const STATES = { VIPs: [...TROUBLES, "up"], Backends: ["in", ...NOT_IN] };
 const BACKEND = [...COLUMNS.backends, ...COLUMNS.live];
 
 // The words of the commands. page.py has these functions too.
@@ -65,12 +67,29 @@ function places(vip) {
   return [...own, ...vip.host_ports].map((place) => `${vip.protocol}://${place}`).join(", ") || vip.vip;
 }
 
+// What a link may call a VIP by, the most exact first.
+const CALLED = [
+  (vip) => [vip.vip, vip.name],
+  (vip) => [vip.vip, ...places(vip).split(", ")].flatMap((place) => [place, place.replace(/^\w+:\/\//, "")]),
+  (vip) => [vip.dns_name ?? "", `${vip.name}:${vip.port}`, vip.title],
+  (vip) => vip.addresses,
+];
+
+function called(vips, name) {
+  for (const spelling of [(text) => text, folded]) {
+    const wanted = spelling(name);
+    for (const namesOf of CALLED) {
+      const found = vips.find((vip) => namesOf(vip).some((text) => text && spelling(text) === wanted));
+      if (found) return found;
+    }
+  }
+  return null;
+}
+
 function titleOf(backend) {
   const name = backend.name || backend.container;
   return name ? `${addressOf(backend)} (${name})` : addressOf(backend);
 }
-
-const signed = (override) => (override.reason ? `${override.by}: ${override.reason}` : override.by);
 
 const reason = (backend) => {
   const parts = [backend.drain && backend.cause === "drained" ? "" : backend.reason];
@@ -80,6 +99,12 @@ const reason = (backend) => {
   if (backend.last_check && !parts.includes(backend.last_check.reason)) parts.push(backend.last_check.reason);
   return parts.filter(Boolean).join("; ");
 };
+
+// For a closed line. The reason of a drain begins with the state's own word.
+function whyNotIn(backend) {
+  const [word, why] = [backendWord(backend), reason(backend)];
+  return `${titleOf(backend)} ${why.startsWith(`${word} `) ? why : [word, why].filter(Boolean).join(": ")}`;
+}
 
 // Connections and traffic: now, and the last quarter of an hour.
 class Traffic {
@@ -107,6 +132,9 @@ class Line {
   constructor(vip) {
     this.vip = vip;
     this.most = ROWS_FIRST;
+    this.isOpen = false; // as far as this script knows, so a difference is the user's doing
+    this.staysOpen = false; // without a filter
+    this.chosenAt = 0; // when the user opened it; 0 if somebody else did, or it is closed
     this.mark = mark("up", "");
     this.name = h("span", { class: "name" });
     this.title = h("span", { class: "title" });
@@ -115,6 +143,7 @@ class Line {
     this.traffic = new Traffic();
     this.outage = h("span", { class: "outage" });
     this.why = h("span", { class: "why" });
+    this.age = h("span", { class: "age" });
     this.more = h("button", { type: "button", class: "quiet" });
     this.more.addEventListener("click", () => {
       this.most = Infinity;
@@ -131,12 +160,15 @@ class Line {
       ...this.traffic.cells,
       this.outage,
       this.why,
+      this.age,
     );
     this.dnsName = h("code", {});
     this.dns = h("p", { class: "dns" }, "DNS name: ", this.dnsName);
     this.inside = h("div", {}, this.dns);
     this.element = h("details", { class: "vip" }, summary, this.inside);
-    this.element.addEventListener("toggle", () => this.show());
+    this.element.addEventListener("toggle", () => {
+      if (this.element.open !== this.isOpen) this.choose(this.element.open);
+    });
     const now = (row) => this.statistics?.get(addressOf(row));
     this.cells = {
       address: titleOf,
@@ -154,14 +186,17 @@ class Line {
     if (this.rows && vip === this.vip && asked === this.asked) return; // of many, one has changed
     this.vip = vip;
     this.asked = asked;
-    const matches = (text) => text.toLowerCase().includes(wanted);
+    const matches = (text) => folded(text).includes(wanted);
     // Only from its beginning, or a piece of the zone would match every named VIP.
-    const whole = !wanted || vip.dns_name?.startsWith(wanted) || [vip.name, vip.title, vip.vip, places(vip)].some(matches);
+    const isNamed = () => vip.dns_name?.startsWith(wanted) || [vip.name, vip.title, vip.vip, places(vip)].some(matches);
+    const whole = !wanted || vipWord(vip) === wanted || isNamed();
+    const hasState = state === "" || vipWord(vip) === state;
     const backends = vip.backends.map((row) => withReason(row, vip)).sort((one, other) => natural(addressOf(one), addressOf(other)));
-    this.rows = backends
-      .filter((row) => state === "" || backendWord(row) === state)
-      .filter((row) => whole || [titleOf(row), row.node, reason(row)].some(matches));
-    this.matching = this.rows.length > 0 || (whole && state === ""); // an empty VIP has no row that could match
+    const found = backends
+      .filter((row) => hasState || backendWord(row) === state)
+      .filter((row) => whole || backendWord(row) === wanted || [titleOf(row), row.node, reason(row)].some(matches));
+    this.matching = found.length > 0 || (whole && hasState); // an empty VIP has no row that could match
+    this.rows = this.matching ? found : backends; // one that the user has opened stays when it stops matching
     setMark(this.mark, vipWord(vip));
     set(this.element, "data-state", vipWord(vip));
     setText(this.name, vip.name || vip.vip);
@@ -173,8 +208,27 @@ class Line {
     setText(this.outage, outageNote(vip));
     const [first, ...others] = NOT_IN.flatMap((word) => backends.filter((row) => backendWord(row) === word));
     const more = others.length ? `, and ${others.length} more` : "";
-    setText(this.why, first ? `${titleOf(first)} ${backendWord(first)}: ${reason(first)}${more}` : "");
+    setText(this.why, first ? `${whyNotIn(first)}${more}` : "");
     this.show();
+  }
+
+  setOpen(open) {
+    if (open === this.isOpen && open === this.element.open) return;
+    this.element.open = this.isOpen = open;
+    if (!open) this.chosenAt = 0;
+    this.show();
+  }
+
+  // The user opens or closes it.
+  choose(open) {
+    this.setOpen(open);
+    this.staysOpen = open;
+    this.chosenAt = open ? performance.now() : 0;
+  }
+
+  showAge() {
+    const ms = Date.now() - this.vip.readAt;
+    setText(this.age, ms > CURRENT_MS ? `as of ${age(ms / 1000)} ago` : "");
   }
 
   // Whether somebody is looking at it, so that it must not vanish when others take its place.
@@ -189,6 +243,7 @@ class Line {
       this.body = body;
       this.inside.append(frame, this.more);
     }
+    this.showAge();
     const shown = worstFirst(this.rows, (row) => backendWord(row) === "in", this.most);
     rows(this.body, BACKEND, shown, addressOf, this.cells);
     this.more.hidden = shown.length === this.rows.length;
@@ -204,7 +259,8 @@ class Line {
 }
 
 export class VIPs {
-  constructor() {
+  // `opened` is called when the user has opened a line.
+  constructor(opened) {
     this.data = null;
     this.lines = new Map();
     this.curves = new Curves();
@@ -213,23 +269,15 @@ export class VIPs {
     this.firsts = {};
     this.linesMost = LINES_FIRST;
     this.search = h("input", { type: "search", placeholder: "Filter VIPs and backends", "aria-label": "Filter VIPs and backends" });
-    const options = [
-      ["", "All states"],
-      ["in", "In"],
-      ["failed", "Failed"],
-      ["drained", "Drained"],
-      ["idle", "Idle"],
-    ];
+    const option = (word) => h("option", { value: word }, word[0].toUpperCase() + word.slice(1));
     this.state = h(
       "select",
-      { "aria-label": "Filter backends by state" },
-      ...options.map(([value, title]) => h("option", { value }, title)),
+      { "aria-label": "Filter by state" },
+      h("option", { value: "" }, "All states"),
+      ...Object.entries(STATES).map(([label, words]) => h("optgroup", { label }, ...words.map(option))),
     );
     this.toggle = h("button", { type: "button", class: "quiet" }, "Open all");
-    const filter = () => {
-      this.opening = this.filtered; // what was looked for should be seen
-      this.show();
-    };
+    const filter = () => this.show({ isNewFilter: true });
     this.search.addEventListener("input", filter);
     this.state.addEventListener("change", filter);
     this.toggle.addEventListener("click", () => this.toggleAll());
@@ -237,7 +285,11 @@ export class VIPs {
     const label = h("span", {}, "Traffic through this host only, with charts of the last 15 minutes");
     this.top = h("div", { class: "top" }, label, ...this.all.cells);
     this.list = h("div", {});
-    this.list.addEventListener("toggle", () => this.tellToggle(), true); // it does not bubble
+    const toggled = () => {
+      this.tellToggle();
+      opened();
+    };
+    this.list.addEventListener("toggle", toggled, true); // it does not bubble
     this.none = h("p", { class: "empty" });
     this.more = h("button", { type: "button", class: "quiet" });
     this.more.addEventListener("click", () => {
@@ -261,9 +313,7 @@ export class VIPs {
     this.data = data;
     if (first) tools("vips").append(this.search, this.state, this.toggle);
     takeOver("vips", this.top, this.list, this.none, this.more, this.refusedBox);
-    this.opening = first;
     setNote("vips", counted(data.vips));
-    this.few = data.vips.reduce((sum, vip) => sum + size(vip), 0) <= OPEN_MOST;
     this.ordered = [...data.vips].sort(troubleFirst);
     this.firsts = Object.fromEntries(TROUBLES.map((word) => [word, this.ordered.find((vip) => vipWord(vip) === word)?.vip]));
     this.firsts.down ??= this.firsts.empty; // the first line counts an empty VIP with clients as down
@@ -273,24 +323,38 @@ export class VIPs {
       this.watcher.unobserve(line.element);
       this.lines.delete(key);
     }
-    this.show();
+    this.keepInView(() => this.show());
+    if (first && roomy.matches && data.vips.reduce((sum, vip) => sum + size(vip), 0) <= OPEN_MOST) this.toggleAll();
     this.showRefused();
   }
 
-  show() {
-    const wanted = this.search.value.trim().toLowerCase();
+  // Lines move when their states change. The view follows the one that the user has opened last, of those that are on the screen.
+  keepInView(change) {
+    const box = (line) => line.element.getBoundingClientRect();
+    const chosen = [...this.lines.values()].filter((line) => line.chosenAt && box(line).bottom > 0 && box(line).top < innerHeight);
+    const [line] = chosen.sort((one, other) => other.chosenAt - one.chosenAt);
+    const [before, wasAtTop] = [line && box(line), scrollY === 0];
+    change();
+    if (!line) return;
+    const after = box(line);
+    if (wasAtTop && after.bottom <= innerHeight) return; // the first line stays in view too
+    if (after.top !== before.top) scrollBy(0, after.top - before.top);
+  }
+
+  show({ isNewFilter = false } = {}) {
+    const wanted = folded(this.search.value.trim());
     const state = this.state.value;
     for (const vip of this.ordered) this.lineOf(vip).update(vip, wanted, state);
-    const matching = this.ordered.map((vip) => this.lines.get(vip.vip)).filter((line) => line.matching);
-    const shown = matching.filter((line, at) => at < this.linesMost || line.inUse || line.vip.vip === this.linked);
+    const stays = (line) => !isNewFilter && line.chosenAt && line.element.isConnected;
+    const matching = this.ordered.map((vip) => this.lines.get(vip.vip)).filter((line) => line.matching || stays(line));
+    if (isNewFilter) this.openFound(matching);
+    const shown = matching.filter((line, at) => at < this.linesMost || line.inUse || line.staysOpen || line.vip.vip === this.linked);
     keyed(
       this.list,
       shown,
       (line) => line.vip.vip,
       (line) => line.element,
     );
-    if (this.opening) this.open(shown);
-    this.opening = false;
     this.tellToggle();
     this.none.hidden = matching.length > 0;
     setText(this.none, this.filtered ? "No VIP or backend matches." : "None yet.");
@@ -298,28 +362,39 @@ export class VIPs {
     setText(this.more, `Show more of ${matching.length} VIPs`);
   }
 
-  // All, where they are few; and what was looked for, unless that is much.
-  open(lines) {
-    let room = this.filtered ? FOUND_MOST : this.few && roomy.matches ? OPEN_MOST : 0;
+  // Opens what was looked for, unless that is much, and closes what an earlier filter has opened.
+  openFound(lines) {
+    const found = new Set();
+    let room = this.filtered ? FOUND_MOST : 0;
     for (const line of lines) {
-      room -= line.rows.length;
-      if (room < 0) return;
-      line.element.open = true;
+      room -= Math.max(1, line.rows.length);
+      if (room >= 0) found.add(line);
     }
+    for (const line of this.lines.values()) line.setOpen(line.staysOpen || found.has(line));
   }
 
   // The line of a VIP, by what people call it or by its key; null when there is none, undefined before anything is known.
   line(name, bringOut) {
     if (!this.data) return undefined;
-    const vip = this.data.vips.find((one) => one.vip === name || one.name === name);
+    if (this.sought?.name !== name || this.sought.data !== this.data) this.sought = { name, data: this.data, vip: called(this.data.vips, name) };
+    const { vip } = this.sought; // every answer of the daemon leads here, and the search is slow among thousands
     if (!vip) return null;
     if (bringOut) {
       this.linked = vip.vip;
       this.search.value = this.state.value = "";
-      this.show();
-      this.lines.get(vip.vip).element.open = true;
+      this.show({ isNewFilter: true });
+      this.lines.get(vip.vip).choose(true);
     }
     return this.lines.get(vip.vip).element;
+  }
+
+  // The VIPs that are open and on the screen.
+  get watched() {
+    return [...this.lines.values()].filter((line) => line.seen && line.element.open).map((line) => line.vip);
+  }
+
+  showAges() {
+    for (const line of this.lines.values()) if (line.isOpen) line.showAge();
   }
 
   // Of which VIPs the backends' statistics are wanted, for the request.
@@ -347,7 +422,10 @@ export class VIPs {
 
   toggleAll() {
     const open = this.someClosed;
-    for (const line of this.list.children) line.open = open;
+    for (const { line } of this.list.children) {
+      line.setOpen(open);
+      if (!this.filtered) line.staysOpen = open;
+    }
   }
 
   get someClosed() {
