@@ -47,7 +47,7 @@ LONG = {
         "server/metrics/test_prometheus", "etcd/test_client", "etcd/test_mirror", "health/test_mariadb", "kv/etcd/test_etcd.",
     ),
     "Docker": ("kernel/test_docker_cluster",),
-    "a browser": ("server/web/test_browser", "server/web/test_live_page"),
+    "a browser": ("server/web/test_browser", "server/web/test_live_page", "server/web/test_real_node"),
     "the documentation, as typed": ("docs/test_library", "docs/test_migration", "examples/"),
     "packaging": ("packaging/",),
     "other compilers, sanitizers and fuzzers": ("csrc/test_compile", "csrc/test_sanitizers", "membership/test_fuzz_wire"),
