@@ -25,6 +25,9 @@ function awake() {
   return awakeMs;
 }
 
+// The browser forgets a token that was refused, and would prompt for one at every request. So none is made until the page is reloaded.
+export let isLoggedOut = false;
+
 async function answer(url) {
   const here = location.origin + location.pathname; // without a password, which fetch would refuse
   const response = await fetch(new URL(url, here), {
@@ -32,6 +35,7 @@ async function answer(url) {
     cache: "no-cache",
     signal: AbortSignal.timeout(DEADLINE_MS),
   });
+  if (response.status === 401) isLoggedOut = true;
   if (!response.ok) {
     let said = "";
     try {
@@ -39,7 +43,7 @@ async function answer(url) {
     } catch {
       // no JSON, or none of ours
     }
-    throw new Error(said ? `${response.status}, ${said}` : `status ${response.status}`, { cause: response.status });
+    throw new Error(said ? `${response.status}, ${said}` : `status ${response.status}`);
   }
   const body = await response.json();
   if (body.version !== VERSION) throw new Error(`version ${body.version} of the API is unknown to this page: reload the page`);
@@ -58,7 +62,6 @@ class Feed {
     this.goodAt = null; // of the last good answer
     this.heardAt = 0; // the same by the clock `awake`
     this.error = "";
-    this.isRefused = false; // for lack of a valid token
     this.failures = 0;
     this.wanted = false;
     this.wantedAt = null; // since when the data may be out of date
@@ -106,6 +109,7 @@ class Feed {
 
   async run() {
     this.timer = null;
+    if (isLoggedOut) return;
     if (document.hidden && this.data !== null) return; // asked for again when somebody looks
     this.wanted = false;
     this.running = true;
@@ -120,7 +124,6 @@ class Feed {
       this.heardAt = awake();
       this.wantedAt = this.wanted ? beganAwake : null;
       this.error = "";
-      this.isRefused = false;
       this.failures = 0;
       good = true;
     } catch (error) {
@@ -128,7 +131,6 @@ class Feed {
       const hasSlept = Date.now() - began > awake() - beganAwake + STEP_MOST_MS; // which breaks requests, so only the next one counts
       if (!hasSlept || this.data === null) {
         this.error = error.name === "TimeoutError" ? `no answer within ${DEADLINE_MS / 1000} s` : error.message;
-        this.isRefused = error.cause === 401;
         this.failures += 1;
       }
     }

@@ -2,7 +2,7 @@
 // little, and they say what to ask for again. Statistics and the open VIPs are asked for every three seconds; all else every half a minute,
 // for ages and links change without an event. The page is called live only while no answer is overdue.
 
-import { Feeds } from "./api.js";
+import { Feeds, isLoggedOut } from "./api.js";
 import { Backends } from "./backends.js";
 import { mark, part, setMark, setText } from "./dom.js";
 import { Events } from "./events.js";
@@ -95,8 +95,8 @@ let wasLost = false;
 
 // Why the state is unknown, for the first line; empty if it is known. `heardAt` is the time of the last answer, if there was one.
 function whyUnknown(isLost, heardAt) {
-  const { status, events: pulse } = feeds.all;
-  if (pulse.isRefused) return "The daemon no longer accepts your token. Reload the page to log in again.";
+  const { status } = feeds.all;
+  if (isLoggedOut) return "The daemon no longer accepts your token. Reload the page to log in again.";
   if (isLost) return heardAt ? `The daemon has not answered since ${when(heardAt)}.` : "The daemon does not answer.";
   if (status.overdue) return `The daemon has not reported its state${status.goodAt ? ` since ${when(status.goodAt)}` : ""}.`;
   return "";
@@ -111,7 +111,7 @@ function showConnection() {
   const heardAt = Math.max(0, ...times);
   const isLost = feeds.isLost;
   let [word, text] = ["good", "live"];
-  if (feeds.all.events.isRefused) [word, text] = ["down", "logged out"];
+  if (isLoggedOut) [word, text] = ["down", "logged out"];
   else if (isLost && heardAt) [word, text] = ["down", `connection lost, showing data from ${when(heardAt)}`];
   else if (isLost) [word, text] = ["down", failing.length ? `no answer: ${failing[0].error}` : "no answer"];
   else if (failing.length) {
