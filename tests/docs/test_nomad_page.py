@@ -215,6 +215,9 @@ def test_a_host_reaches_its_own_containers_or_says_why_not(tmp_path):
         addresses = site.vip(host, f"{name}.default.nomad").get("addresses")
         return site.get(host, addresses[0]).rpartition("\n")[2] if addresses else ""
 
+    def problems():
+        return "\n".join(row["text"] for row in site.cluster.ask(own, "/v1/status")["problems"])
+
     own, other = HOSTS
     with ExitStack() as stack:
         stack.enter_context(cgroups())
@@ -239,11 +242,7 @@ def test_a_host_reaches_its_own_containers_or_says_why_not(tmp_path):
             for host, name in (other, "mapped"), (other, "inner"), (own, "inner"):
                 site.cluster.wait_until(lambda host=host, name=name: answer(host, name) == name, f"n{host} gets {name}", 180)
             if has_proxy:
-                until(lambda: answer(own, "mapped") == "mapped")
+                until(lambda: answer(own, "mapped") == "mapped", problems)
             else:
-                until(
-                    lambda: any(
-                        Reason.NO_DOCKER_PROXY in row["text"] for row in site.cluster.ask(own, "/v1/status")["problems"]
-                    )
-                )
+                until(lambda: Reason.NO_DOCKER_PROXY in problems(), problems)
                 assert "Refused" in answer(own, "mapped")

@@ -23,7 +23,7 @@ from functools import cache, partial
 from itertools import chain
 from math import inf
 from operator import is_
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.ipvs.destination import ForwardingMethod
@@ -50,6 +50,9 @@ from pyminuteman.vips.table.name_records import NameRecord as NameRecord
 from pyminuteman.vips.table.one_packet import Masquerading, without_lossy_ops
 from pyminuteman.vips.table.slow_start import SlowStarts
 from pyminuteman.vips.table.sorted_map import SortedMap
+
+_PROXY_SECONDS: Final = 5.0
+"""Docker can restart with another setting, and Nomad's tasks with it, without any change of a claim."""
 
 
 class _Use(NamedTuple):
@@ -260,8 +263,9 @@ class DesiredTable:
 
     @property
     def again_at(self) -> float:
-        """When a slow start needs the next refresh."""
-        return min(self._slow_starts.due.values(), default=inf)
+        """When a slow start needs the next refresh, or Docker's setting has to be read again."""
+        ask_at = (self._slow_starts.now or 0.0) + _PROXY_SECONDS if self._proxied else inf
+        return min([ask_at, *self._slow_starts.due.values()])
 
     def set_unknown(self, keys: Iterable[VIPKey | None]) -> None:
         """Set :attr:`DesiredState.unknown`. A named VIP is taken to be at the addresses that it would get now."""

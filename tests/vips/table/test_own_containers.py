@@ -1,6 +1,7 @@
 """Where a host reaches the containers that it runs itself."""
 
 from dataclasses import replace
+from math import inf
 
 import pytest
 
@@ -36,6 +37,14 @@ def test_without_dockers_proxy_a_host_leaves_out_only_its_own_containers_that_ne
     for is_lacking in (False, True, False):
         table.lacks_docker_proxy = lambda is_lacking=is_lacking: is_lacking
         assert destinations(table) == (([NODE, OTHER], [Reason.NO_DOCKER_PROXY]) if is_lacking else ([NODE, NODE, OTHER], []))
+
+
+def test_dockers_setting_is_read_again_without_any_news_only_while_it_matters():
+    for needs_proxy, again_at in (True, 105), (False, inf):
+        table = table_of(Backend(NODE, 2, needs_docker_proxy=needs_proxy))
+        table.set_time(100)
+        destinations(table)
+        assert table.again_at == again_at
 
 
 @pytest.mark.parametrize(
