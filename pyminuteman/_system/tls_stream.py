@@ -1,0 +1,27 @@
+"""A TLS stream whose memory is freed when its connection ends."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import trio
+
+
+@contextmanager
+def secured(stream: trio.SocketStream, context: ssl.SSLContext | None, server_name: str | None) -> Iterator[trio.abc.Stream]:
+    """The stream with TLS, or as it is without a context. Without a server's name, this side is the server.
+
+    The result cannot be used after the block. The caller closes the socket.
+    """
+    if context is None:
+        yield stream
+        return
+    tls = trio.SSLStream(stream, context, server_hostname=server_name, server_side=server_name is None, https_compatible=True)
+    try:
+        yield tls
+    finally:
+        # Trio's stream refers to itself through its handshake, so OpenSSL's buffers would wait for the garbage collector.
+        # That does not count them, and so it may not come for a day.
+        vars(tls).clear()
