@@ -16,19 +16,25 @@ from pyminuteman.parsing.fields import Place
 Lines = Mapping[Place, int]
 """The line number of each place in the data, counted from 1."""
 
-_KEY: Final = re.compile(r"""\s*(?:([A-Za-z0-9_-]+)|"((?:[^"\\]|\\.)*)"|'([^']*)')\s*(\.)?""")
+# These read a text without escaped quotes. None repeats a group, for which ``re`` would keep 120 bytes for each character.
+_KEY: Final = re.compile(r"""\s*(?:([A-Za-z0-9_-]+)|"([^"]*)"|'([^']*)')\s*(\.)?""")
 _TOML_TOKEN: Final = re.compile(
     r"""
-    \"{3} (?:[^"\\] | \\. | "(?!""))* "{3,5}   # strings of several lines
-    | '{3} (?:[^'] | '(?!''))* '{3,5}
-    | " (?:[^"\\\n] | \\.)* "
+    \"{3} .*? "{3,5}   # strings of several lines
+    | '{3} .*? '{3,5}
+    | " [^"\n]* "
     | ' [^'\n]* '
     | \# [^\n]*
     | [\[\]{}\n]
     """,
     re.DOTALL | re.VERBOSE,
 )
-_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|[^\s\[\]{}:,"]+|[\[\]{}:,\n]')
+_JSON_TOKEN: Final = re.compile(r'"[^"]*"|[^\s\[\]{}:,"]+|[\[\]{}:,\n]')
+
+
+def _without_escapes(text: str) -> str:
+    """A text of the same length, in which every double quote of a string that has escapes is a real one."""
+    return text.replace("\\\\", "__").replace('\\"', "__")
 
 
 def closest_line(lines: Lines, place: Place) -> int | None:
@@ -41,7 +47,7 @@ def toml_lines(text: str) -> Lines:
     lines: dict[Place, int] = {}
     counts: dict[Place, int] = {}
     table: Place = ()
-    for number, statement in _statements(text):
+    for number, statement in _statements(_without_escapes(text)):
         opening = "[[" if statement.startswith("[[") else "[" if statement.startswith("[") else ""
         keys = _keys(statement[len(opening) :])
         base = () if opening else table
@@ -110,13 +116,13 @@ def _json_places(text: str) -> Iterator[tuple[Place, int]]:
     stack: list[str | int] = []  # the current key or index of each open object or array
     line = 1
     key = ""
-    for match in _JSON_TOKEN.finditer(text):
+    for match in _JSON_TOKEN.finditer(_without_escapes(text)):
         lexeme = match[0]
         if lexeme == "\n":
             line += 1
             continue
         if lexeme not in "]}:,":
-            key = lexeme
+            key = text[match.start() : match.end()]
             if stack and isinstance(stack[-1], int):
                 yield tuple(stack), line
         if lexeme in "{[":
