@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman import VIP, Destination, HealthCheck, ServiceKey, VIPSettings, open_node
+from pyminuteman import VIP, Destination, HealthCheck, IPVSTable, ServiceKey, VIPSettings, open_node
 from pyminuteman.node import NoSuchThing, NotBalanced, NotDrained
 from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
@@ -43,6 +43,19 @@ async def test_an_old_result_does_not_make_a_backend_ready():
         await node.wait_ready(FIRST)
         kernel.set_healthy(FIRST, False)
         await times_out(node.wait_ready, "fails its health check", backend=FIRST)
+
+
+async def test_the_wait_for_a_backend_of_many_vips_reads_only_their_services(monkeypatch):
+    def statistics(table, service=None, **options):
+        whole_tables.append(service is None)
+        return read(table, service, **options)
+
+    read, whole_tables = IPVSTable.statistics, []
+    async with open_node(kernel=FakeKernel(), settings=QUICK) as node:
+        await node.set_vips([VIP.tcp("198.18.0.1", port, [ONE]) for port in range(1, 21)])
+        monkeypatch.setattr(IPVSTable, "statistics", statistics)
+        await node.wait_ready(FIRST)
+    assert whole_tables.count(False) >= 20 > whole_tables.count(True)
 
 
 async def test_the_error_says_what_else_is_in_the_way():

@@ -160,8 +160,9 @@ class Grader:
         before, self._reports = self._reports, {}
         for (only, key), check in self._known.reports.items():
             yield
-            for vip in self._table.vips_with(key):
-                if only in {None, vip} and (vip, key) not in self._known.of_vips:
+            users = self._table.vips_with(key)
+            for vip in users if only is None else (only,):  # each of a backend's many VIPs may have a report of its own
+                if vip in users and (vip, key) not in self._known.of_vips:
                     self._reports[vip, key] = check
         # A report also ends when the backend's own host takes the check over, and that host has no result yet.
         ended, self._ended_reports = self._ended_reports, {}
