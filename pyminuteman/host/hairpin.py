@@ -7,7 +7,7 @@ nothing back to the port that it came from, unless the port has hairpin mode. Do
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from errno import ENODEV
 from struct import Struct
@@ -32,21 +32,25 @@ _NUD_PERMANENT: Final = 0x80
 _DISCARD_PORT: Final = 9
 
 
-def lacks_docker_proxy() -> bool:
+def lacks_docker_proxy(backends: Iterable[str]) -> bool:
     """Whether Docker runs with ``userland-proxy = false``. False if that is not known.
 
     Only then does it let its bridge route loopback addresses (setupLoopbackAddressesRouting in libnetwork). The bridge keeps
-    that when the proxy is switched on again, but new containers then lack hairpin mode.
+    that when the proxy is switched on again, but new containers then lack hairpin mode. Older ones may have outlasted a change
+    of the setting, so the newest decides. ``backends`` has the addresses that do not count, because we set their mode.
     """
     try:
         if read_sysctl("net.ipv4.conf.docker0.route_localnet") != "1":
             return False
         bridge = _INDEX.pack(socket.if_nametoindex("docker0"))
-        links = [attributes(payload, _LINK.size) for payload in request(_GET_LINK, DUMP, _LINK.pack(_AF_BRIDGE, 0, 0, 0, 0))]
+        payloads = request(_GET_LINK, DUMP, _LINK.pack(_AF_BRIDGE, 0, 0, 0, 0))
+        ours = set(map(_bridge_ports().get, backends))
     except (OSError, HostSetupError):
         return False
-    ports = (link[_IFLA_PROTINFO] for link in links if link.get(_IFLA_MASTER) == bridge and _IFLA_PROTINFO in link)
-    return all(attributes(port, 0).get(_IFLA_BRPORT_MODE) == b"\1" for port in ports)
+    links = {_LINK.unpack_from(payload)[2]: attributes(payload, _LINK.size) for payload in payloads}
+    ports = {index for index, link in links.items() if link.get(_IFLA_MASTER) == bridge and _IFLA_PROTINFO in link} - ours
+    # The kernel numbers devices in the order of their making (dev_new_index).
+    return not ports or attributes(links[max(ports)][_IFLA_PROTINFO], 0).get(_IFLA_BRPORT_MODE) == b"\1"
 
 
 def set_hairpin(containers: Collection[str]) -> frozenset[str]:

@@ -29,6 +29,7 @@ from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.vips.address_book import AddressBook
+from pyminuteman.vips.choosing.places import place_inside
 from pyminuteman.vips.choosing.source_health import FailureOrder, order_after, order_at_start
 from pyminuteman.vips.claims import Claim, Conflict, join, with_latest_places
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
@@ -78,8 +79,8 @@ class DesiredTable:
         """Those, and the further addresses that this node lists for its host. IPVS bypasses the port mappings of all."""
         self.masquerading = Masquerading()
         """To be set before the first refresh."""
-        self.lacks_docker_proxy: Callable[[], bool] = lambda: False
-        """Likewise. It is asked at each refresh, while a backend needs that proxy."""
+        self.lacks_docker_proxy: Callable[[Iterable[str]], bool] = lambda _containers: False
+        """Likewise. While a backend needs that proxy, each refresh asks, with the containers that are reached inside."""
         self._proxied: set[VIPKey] = set()
         self._lacked_docker_proxy = False
         self._host_addresses: frozenset[str] = frozenset()
@@ -454,7 +455,9 @@ class DesiredTable:
 
     def _conditions(self) -> Conditions:
         """Those of this refresh. The VIPs for which they have changed are resolved again."""
-        if self._proxied and self.lacks_docker_proxy() != self._lacked_docker_proxy:
+        places = (place_inside(backend, self.here) for vip in self._vips.values() for backend in vip.backends)
+        containers = (place.address for place in places if place)
+        if self._proxied and self.lacks_docker_proxy(containers) != self._lacked_docker_proxy:
             self._lacked_docker_proxy = not self._lacked_docker_proxy
             self._dirty |= self._proxied
         for name in {key.host for key in self._dirty if isinstance(key.host, VIPName)}:  # its families may have changed

@@ -35,7 +35,7 @@ def test_a_container_behind_a_further_address_of_this_host_is_reached_inside():
 def test_without_dockers_proxy_a_host_leaves_out_only_its_own_containers_that_need_it():
     table = table_of(Backend(NODE, 1), *(Backend(host, 2, needs_docker_proxy=True) for host in (NODE, OTHER)))
     for is_lacking in (False, True, False):
-        table.lacks_docker_proxy = lambda is_lacking=is_lacking: is_lacking
+        table.lacks_docker_proxy = lambda _containers, is_lacking=is_lacking: is_lacking
         assert destinations(table) == (([NODE, OTHER], [Reason.NO_DOCKER_PROXY]) if is_lacking else ([NODE, NODE, OTHER], []))
 
 
