@@ -40,7 +40,7 @@ FIRST = """
 """
 """The twenty that an operator needs, without their prefix."""
 SUBJECT_OF = {
-    "build_info|up_since|node_state|problems|events|host_step|floating|member_info": "The node and its host",
+    "build_info|up_since|node_state|problems|events|host_step|floating|export|member_info": "The node and its host",
     "source_": "Sources",
     "sync_|programming|kernel_|namespaces": "The kernel's table",
     "member|isolated|gossip|dropped|unsent|links_lost": "The membership",

@@ -23,7 +23,7 @@ from pyminuteman.parsing.fields import Invalid, place_text
 
 _RELOADED: Final = frozenset({"source", "policy", "ipvs", "health", "log"})
 """Reloadable sections. The others need a restart: sockets, identities and cluster-wide agreement depend on them."""
-_RELOADED_KEYS: Final = frozenset({"api.metrics_labels", "api.hosts", "host.ports", "host.drain_ports"})
+_RELOADED_KEYS: Final = frozenset({"api.metrics_labels", "api.hosts", "host.ports", "host.drain_ports", "host.drain_export"})
 _NOT_RELOADED: Final = frozenset({"health.concurrency"})
 _SHOWN_MAX: Final = 80
 """Longer values are only reported as changed."""

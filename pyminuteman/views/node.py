@@ -82,6 +82,7 @@ def status_view(observation: Observation) -> schema.Status:
         advice=_advice(observation),
         held_back_elsewhere=_held_back_elsewhere(observation, names),
         floating=[_floating(observation, floating, names) for floating in observation.floating],
+        export=[schema.ExportedAddress(address, state.value, why) for address, (state, why) in observation.exports.items()],
     )
 
 

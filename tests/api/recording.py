@@ -17,6 +17,7 @@ from zlib import crc32
 import trio
 
 from pyminuteman.api.options import METRICS_LABELS
+from pyminuteman.controller.exports import EXPORTED, NO_ANSWER
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.operators.overrides import Override
@@ -85,6 +86,7 @@ def everything() -> Observation:
         kernels=(*seen.kernels, KernelStatus(namespace="blue", held=held, error="not permitted")),
         faults=faults,
         floating=(FloatingStatus("10.0.0.100", "eth0", ME, (OTHER,)), FloatingStatus("fd00::100", "", None, ())),
+        exports={"192.0.2.100": EXPORTED, "2001:db8::100": NO_ANSWER},
         node_drains={OTHER: MARK},
         backend_drains={(WEB, ONE): MARK},
         weights={(None, ONE): (5, MARK)},

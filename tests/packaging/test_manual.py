@@ -91,8 +91,8 @@ def test_the_configuration_page_names_reloadable_settings(manual: Path) -> None:
     assert set(re.findall(r"\[+(\w+)[.\]]", said)) == {*whole, *(key.split(".")[0] for key in partly)}
     assert {key for key in partly if key.startswith("api.")} == {"api.hosts", "api.metrics_labels"}
     assert "hosts and metrics_labels of [api]" in said
-    assert [key for key in partly if key.startswith("host.")] == ["host.ports", "host.drain_ports"]
-    assert "[host.ports], host.drain_ports" in said
+    assert [key for key in partly if key.startswith("host.")] == ["host.ports", "host.drain_ports", "host.drain_export"]
+    assert "[host.ports], host.drain_ports, host.drain_export" in said
     assert [key for key in keys if key.startswith("health.") and takes_restart(key)] == ["health.concurrency"]
     assert "[health] except for concurrency" in said
 

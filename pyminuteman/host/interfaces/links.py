@@ -249,11 +249,12 @@ class Links:
         """
         tries = _LOCAL_ROUTE_TRIES
         for address in addresses:
-            while tries and not self._is_local(address):
+            while tries and not self.is_local(address):
                 time.sleep(_LOCAL_ROUTE_PAUSE_SECONDS)
                 tries -= 1
 
-    def _is_local(self, address: str) -> bool:
+    def is_local(self, address: str) -> bool:
+        """Whether this host takes the packets for an address."""
         return any(map(messages.is_local, self._look_up(address)))
 
     def _look_up(self, address: str, *, as_listed: bool = False) -> list[bytes]:

@@ -10,12 +10,17 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
+import trio
+
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.status.reader import StatusReader
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.exported_routes import prune_exported
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import TableBackend
+from pyminuteman.node.node import Parts
 
 if TYPE_CHECKING:
     from pyminuteman.controller.floating.keeper import LanKeeper
@@ -59,6 +64,26 @@ async def float_addresses(addresses: FloatingAddresses, lets_go: Callable[[], bo
     from pyminuteman.node.tasks import floating
 
     await stack.enter_async_context(floating.float_addresses(addresses, lets_go))
+
+
+async def export_addresses(parts: Parts, lets_go: Callable[[], bool], stack: AsyncExitStack) -> None:
+    """Keep the routes of ``host.export``, and remove those of former addresses. If ``lets_go()`` at the end, all go."""
+    runner, addresses = parts.runner, parts.configurator.config.host.export
+    try:
+        left = await trio.to_thread.run_sync(prune_exported, addresses)
+    except HostSetupError as error:
+        runner.events.emit("host", str(error))
+        left = frozenset()
+    if not addresses:
+        return
+    from pyminuteman.node.tasks.exports import Exports, keep_routes
+
+    exports = Exports(runner, addresses, left, lambda: parts.configurator.config.host.drain_export)
+    runner.controller.holds_up_drain = exports.holds_up_drain
+    parts.status.exports = exports.status
+    parts.status.reporters.append(exports.problems)
+    parts.commands.holders.append(exports)
+    await stack.enter_async_context(keep_routes(exports, lets_go))
 
 
 def fake_checks(kernel: TableBackend | None, *, settings_name_a_check: bool) -> FakeChecks | None:

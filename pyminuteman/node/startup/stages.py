@@ -285,6 +285,8 @@ async def start(
     _start_beside_loop(nursery, request.config, host, loop, interfaces)
     if interfaces.floating is not None:
         await optional_parts.float_addresses(interfaces.floating, partial(_stops_balancing, cluster, loop), stack)
+    if host.double is None:
+        await optional_parts.export_addresses(parts, partial(_stops_balancing, cluster, loop), stack)
 
     # These run first at the end, so that callers learn of it before any part is gone.
     closed = trio.Event()
@@ -327,7 +329,7 @@ def _start_beside_loop(nursery: trio.Nursery, config: Configuration, host: Host,
 
 
 def _stops_balancing(cluster: Cluster, loop: Loop) -> bool:
-    """Whether the node's end is more than a restart, so that another host must take its floating addresses."""
+    """Whether the node's end is more than a restart, so that another host must take its floating and exported addresses."""
     return cluster.is_leaving() or loop.reconciler.options.on_exit != "keep"
 
 

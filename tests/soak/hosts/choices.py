@@ -52,6 +52,8 @@ WITHOUT_A_STEP: Final = {
     "vip.framework": "It is only a part of the name.",
     "vip.title": "It changes nothing in a kernel or on a host.",
     "backend.local": "It needs a container engine's port mapping, which the tests with Docker have.",
+    "host.export": "Its routes carry no traffic without a routing daemon, which the test of the page on BGP has.",
+    "host.drain_export": "It only changes those routes.",
     "ipvs.managed": "The services of a network that is no longer managed stay, as documented.",
     "ipvs.exclude": "The services of an excluded network stay, as documented.",
     "ipvs.max_loss_percent": "It makes the table depend on its history on purpose.",

@@ -346,6 +346,7 @@ class Site:
         host = {
             "announce": {"route": "route", "holder": "none", "standby": "none"}.get(set_up.announce, "address"),
             "floating": addresses if set_up.announce == "floating" else [],
+            "export": addresses if set_up.announce in {"address", "route"} else [],
             "guard": set_up.guard or set_up.announce in {"holder", "standby"},  # there it is off by itself
             "masquerade": "auto" if set_up.masquerade == "auto" else "none",
         }
