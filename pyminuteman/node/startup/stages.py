@@ -285,7 +285,7 @@ async def start(
     _start_beside_loop(nursery, request.config, host, loop, interfaces)
     if interfaces.floating is not None:
         await optional_parts.float_addresses(interfaces.floating, partial(_stops_balancing, cluster, loop), stack)
-    if host.double is None:
+    if host.double is None and request.config.host.setup:  # otherwise the routes may be those of another node on this host
         await optional_parts.export_addresses(parts, partial(_stops_balancing, cluster, loop), stack)
 
     # These run first at the end, so that callers learn of it before any part is gone.
