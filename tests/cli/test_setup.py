@@ -45,6 +45,7 @@ def test_the_private_network_is_chosen(addresses, outward, chosen):
         ("eth0=203.0.113.5 eth0=192.168.128.5", {}, "192.168.128.5"),
         ("eth0=203.0.113.5 eth0=10.19.0.5 eth1=10.0.0.5", {}, "10.0.0.5"),
         ("eth0=203.0.113.5 eth0=10.19.0.5 wg0=10.8.0.5", {}, "10.8.0.5"),
+        ("eth0=10.0.0.5 eth0=203.0.113.9 tailscale0=100.101.0.1", {}, "10.0.0.5"),
         ("lo=10.255.0.1 eth0=10.1.0.1 mgmt=192.168.0.5", {"eth0": "10.255.0.1"}, "10.255.0.1"),
         ("lo=10.0.0.100 eth0=10.0.0.5", {}, "10.0.0.5"),  # a routed VIP's server
         ("lo=10.255.0.1", {}, "10.255.0.1"),
@@ -53,6 +54,11 @@ def test_the_private_network_is_chosen(addresses, outward, chosen):
 def test_a_second_address_and_one_on_lo_are_found(addresses, uplinks, chosen):
     candidates = choices.reachable((HostAddress(*reversed(text.split("="))) for text in addresses.split()), uplinks)
     assert choices.choose_address(candidates, ["203.0.113.5"]).address == chosen
+
+
+def test_an_address_that_keepalived_has_added_is_not_chosen():
+    own = HostAddress("203.0.113.5", "eth0")
+    assert choices.reachable([own, HostAddress("10.0.0.100", "eth0", has_subnet=False)]) == [own]
 
 
 @pytest.mark.kernel

@@ -37,7 +37,10 @@ def reachable(addresses: Iterable[HostAddress], uplinks: Mapping[str, str] = Map
     first_of: dict[str, HostAddress] = {}
     found: dict[tuple[str, bool], HostAddress] = {}
     for one in on_loopback + elsewhere or usable:
-        if (":" in one.address) == (":" in first_of.setdefault(one.device, one).address):
+        first = first_of.setdefault(one.device, one)
+        if first.has_subnet and not one.has_subnet and not is_public(one.address):
+            continue  # that is how keepalived adds an address, which then moves between hosts
+        if (":" in one.address) == (":" in first.address):
             found.setdefault((one.device, is_public(one.address)), one)
     return list(found.values())
 
@@ -65,17 +68,18 @@ def uplinks_of(routing: Routing) -> dict[str, str]:
 def choose_address(candidates: Sequence[HostAddress], outward: Collection[str]) -> HostAddress:
     """The address on the private network.
 
-    One beside a public address comes last among the private ones, because some clouds route it nowhere. A VPN comes just before
-    that, because the host's neighbours may not be in it. Among the rest, one without the default route wins: a cloud's or a
+    One that follows a public address comes last among the private ones, because some clouds route it nowhere.
+    A VPN comes just before that, because the host's neighbours may not be in it.
+    Among the rest, one without the default route wins: a cloud's or a
     hypervisor's NAT network is private too, but a second network is there for hosts to talk to each other. ``outward`` has the
     source addresses of the default routes.
     """
-    public_devices = {candidate.device for candidate in candidates if is_public(candidate.address)}
+    first_of = {candidate.device: candidate.address for candidate in reversed(candidates)}
     return min(
         candidates,
         key=lambda candidate: (
             is_public(candidate.address),
-            candidate.device in public_devices,
+            is_public(first_of[candidate.device]),
             candidate.device != LOOPBACK,  # beside it, a rack's host has at most a network for its management
             bool(_VPN_DEVICES.fullmatch(candidate.device)),
             (candidate.address in outward) != is_public(candidate.address),

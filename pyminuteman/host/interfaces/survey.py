@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from ipaddress import IPv4Network
+from ipaddress import IPv4Network, ip_address
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -17,10 +17,11 @@ _SHORT_LIVED: Final = 0x01 | 0x20
 
 
 class HostAddress(NamedTuple):
-    """An address, and the name of its device."""
+    """An address, the name of its device, and whether it comes with a subnet."""
 
     address: str
     device: str
+    has_subnet: bool = True
 
 
 def global_addresses() -> list[HostAddress]:
@@ -29,7 +30,8 @@ def global_addresses() -> list[HostAddress]:
     for payload in request(GET_ADDRESS, DUMP, bytes(ADDRESS.size)):
         _, _, flags, scope, _ = ADDRESS.unpack_from(payload)
         if not scope and not flags & _SHORT_LIVED and (entry := decode_address(payload)) is not None:
-            found.append(HostAddress(entry.address, socket.if_indextoname(entry.device)))
+            has_subnet = entry.prefix < ip_address(entry.address).max_prefixlen
+            found.append(HostAddress(entry.address, socket.if_indextoname(entry.device), has_subnet))
     return sorted(found, key=lambda assigned: ":" in assigned.address)
 
 
