@@ -49,7 +49,9 @@ def isolation(
         return ""
     if now - max([started_at, *(member.since for member in members)]) < GRACE_SECONDS:
         return ""
-    if any(member.record.id in restarting and now - member.since < RESTART_SECONDS for member in members):
+    # A member that was already away when this node started may as well be behind a new firewall.
+    stopped_at = (member.since for member in members if member.record.id in restarting)
+    if any(max(started_at + GRACE_SECONDS, now - RESTART_SECONDS) < at for at in stopped_at):
         return ""
     left = {member.record.endpoint for member in members if member.status is MemberStatus.LEFT}
     lost = sorted(member.record.name for member in members if member.status is not MemberStatus.LEFT)

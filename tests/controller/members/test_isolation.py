@@ -62,6 +62,7 @@ def test_a_member_that_has_announced_its_restart_is_waited_for() -> None:
     )
     assert early == ""
     assert "the daemon on web2 was stopped" in late
+    assert isolation(ME, [other], (), {}, started_at=99.0, now=110.0, restarting={other.record.id}), "it was never heard"
 
 
 @pytest.mark.parametrize(
