@@ -12,6 +12,7 @@ import subprocess
 from contextlib import suppress
 from ipaddress import ip_address
 from math import inf
+from random import sample
 from time import monotonic, sleep  # noqa: TID251 - this is a program of its own
 
 from pyminuteman.api.client import DaemonClient
@@ -42,8 +43,9 @@ def works(vip: VIP) -> bool:
     """A wrong check fails on all nodes alike, so a VIP that fails open works while a backend accepts connections."""
     if vip.outage != "failed_open":
         return not vip.outage
-    in_use = [backend for backend in vip.backends if backend.state == "in"][:BACKENDS_TRIED]
-    return vip.protocol != "tcp" or any(accepts(backend.address, backend.port) for backend in in_use)
+    in_use = [backend for backend in vip.backends if backend.state == "in"]
+    tried = sample(in_use, min(len(in_use), BACKENDS_TRIED))
+    return vip.protocol != "tcp" or any(accepts(backend.address, backend.port) for backend in tried)
 
 
 class Mover:
