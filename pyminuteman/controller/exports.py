@@ -8,26 +8,30 @@ Every change makes the routers spread all connections anew, and a wrong reason t
 4. So does a start, because backends without a result are used too. While one that has answered is in use and nothing fails,
    nothing is sent.
 5. What is not known changes nothing. So a restart keeps the route, and a host that has just booted has none.
-6. A fault must last for a second. A drain does not wait.
+6. A fault must last for a second. A drain of the node does not wait.
+7. A backup counts before it has taken over. So does a drained backend that was the last, because its open connections need
+   the route.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from enum import Enum, StrEnum, auto
 from itertools import chain
 from math import inf
 from random import Random
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.ipvs import ForwardingMethod, Protocol, ServiceKey, Snapshot
-from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.resolution import Reason, Resolution
 
 _PATIENCE_SECONDS: Final = 0.9
 """It covers the edit of a VIP, and a server that is started again at once. It ends just before the next review."""
 _ASKED_MAX: Final = 8
 """So many backends of an address are asked in one round."""
+_SPARES_ASKED_MAX: Final = 2
 
 
 class ExportState(StrEnum):
@@ -95,10 +99,11 @@ class Question(NamedTuple):
 
 
 class ServiceInUse(NamedTuple):
-    """A service in the kernel, with the backends that take its new connections."""
+    """A service in the kernel, with the backends that take its new connections, and the spare ones of rule 7."""
 
     backends: tuple[Question, ...]
     fails_open: bool = False
+    spares: tuple[Question, ...] = ()
 
     @property
     def is_troubled(self) -> bool:
@@ -110,7 +115,28 @@ def failing_open(resolutions: Iterable[Resolution]) -> set[ServiceKey]:
     return {failure.service for failure in chain.from_iterable(resolution.failed_open for resolution in resolutions)}
 
 
-def services_in_use(keys: Iterable[ServiceKey], table: Snapshot, failing: Container[ServiceKey]) -> list[ServiceInUse]:
+def spare_backends(resolutions: Iterable[Resolution], addresses: Container[str]) -> dict[ServiceKey, tuple[Question, ...]]:
+    """Those of the services at these addresses."""
+    spares = {}
+    for resolution in resolutions:
+        is_routed = resolution.vip.settings.forward is not ForwardingMethod.MASQUERADE
+        for service, rows in resolution.services:
+            if service.key.address in addresses:
+                reason = Reason.BACKUP if any(row.weight for row in rows) else Reason.DRAINED
+                spares[service.key] = tuple(
+                    Question(service.key, Endpoint(out.backend.address, out.backend.port), is_routed)
+                    for out in resolution.exclusions
+                    if out.reason is reason
+                )
+    return spares
+
+
+def services_in_use(
+    keys: Iterable[ServiceKey],
+    table: Snapshot,
+    failing: Container[ServiceKey],
+    spares: Mapping[ServiceKey, tuple[Question, ...]] = MappingProxyType({}),
+) -> list[ServiceInUse]:
     """What the kernel's table has for these services."""
     services = []
     for key in keys:
@@ -119,7 +145,7 @@ def services_in_use(keys: Iterable[ServiceKey], table: Snapshot, failing: Contai
             for row in table.destinations(key)
             if row.weight
         )
-        services.append(ServiceInUse(backends, key in failing))
+        services.append(ServiceInUse(backends, key in failing, spares.get(key, ())))
     return services
 
 
@@ -153,13 +179,15 @@ class Export:
         for service in services:
             for question in service.backends:
                 ranks[question] = question != self._witness, service.fails_open, self._rng.random()
-        return sorted(ranks, key=ranks.__getitem__)[:_ASKED_MAX]
+        spares = [question for service in services for question in service.spares]
+        self._rng.shuffle(spares)
+        return sorted(ranks, key=ranks.__getitem__)[:_ASKED_MAX] + spares[:_SPARES_ASKED_MAX]
 
     def judge(self, services: Sequence[ServiceInUse], answers: dict[Question, Answer]) -> ExportVerdict | None:
         """What the services and the answers to :meth:`questions` say; None if that is not known."""
         if not services:
             return NO_VIP
-        if not any(service.backends for service in services):
+        if not any(service.backends or service.spares for service in services):
             return NO_BACKEND
         if not answers:
             return EXPORTED  # nothing was in doubt

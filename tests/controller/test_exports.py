@@ -10,6 +10,10 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.controller import exports as rules
 from pyminuteman.controller.exports import Answer, Export, ExportVerdict, Question, ServiceInUse
 from pyminuteman.ipvs import ServiceKey
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import VIP, Backend, BackendKey
+from pyminuteman.vips.resolution import Adjustments, Reach
+from pyminuteman.vips.table.desired import DesiredTable
 
 ADDRESS = "192.0.2.100"
 WEB = Question(ServiceKey.tcp(ADDRESS, 80), Endpoint("10.0.0.5", 8080))
@@ -33,7 +37,8 @@ def failing(*backends: Question) -> ServiceInUse:
     ("services", "answers", "verdict"),
     [
         pytest.param([], {}, rules.NO_VIP, id="no VIP"),
-        pytest.param([working()], {}, rules.NO_BACKEND, id="the VIP refuses, or all are drained"),
+        pytest.param([working()], {}, rules.NO_BACKEND, id="the VIP refuses"),
+        pytest.param([ServiceInUse((), spares=(WEB,))], {WEB: Answer.ACCEPTS}, rules.EXPORTED, id="the last is drained"),
         pytest.param([failing(WEB)], {WEB: Answer.ACCEPTS}, rules.EXPORTED, id="a wrong check"),
         pytest.param([failing(WEB)], {WEB: Answer.ONLY_HOST}, rules.NO_ANSWER, id="stopped"),
         pytest.param([working(WEB)], {WEB: Answer.SILENT}, rules.NO_ANSWER, id="booted without its network"),
@@ -94,3 +99,16 @@ def test_each_fault_must_last() -> None:
     assert address.is_waiting
     address.follow(rules.NO_VIP, began=3, now=3)
     assert address.verdict == rules.NO_VIP
+
+
+@pytest.mark.parametrize(("drained", "spare"), [([], "10.0.0.6"), (["10.0.0.5", "10.0.0.6"], "10.0.0.5 10.0.0.6")])
+def test_a_backup_and_the_last_drained_backends_are_asked_last(drained: list[str], spare: str) -> None:
+    backends = [Backend("10.0.0.5", 8080), Backend("10.0.0.6", 8080, backup=True)]
+    table = DesiredTable()
+    table.replace(Claim(VIP.tcp(address, 80, backends)) for address in (ADDRESS, "192.0.2.101"))
+    table.adjust(Adjustments(drained=frozenset((None, BackendKey(address, 8080)) for address in drained)))
+    spares = rules.spare_backends(table.refresh(lambda _host: Reach.UP).resolutions.values(), [ADDRESS])
+    assert list(spares) == [WEB.service]
+    assert [question.backend.address for question in spares[WEB.service]] == spare.split()
+    first, *others = export().questions([ServiceInUse((ROUTED,), spares=spares[WEB.service])])
+    assert (first, set(others)) == (ROUTED, set(spares[WEB.service]))

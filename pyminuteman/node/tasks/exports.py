@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from typing import Final, NamedTuple, NoReturn
 
@@ -119,8 +120,11 @@ class Exports:
             for key in reconciler.served:
                 if key.address in self._exports:
                     self._keys[1][key.address].append(key)
-        failing = rules.failing_open(self._runner.state.resolutions.values())
-        return {address: rules.services_in_use(keys, reconciler.table, failing) for address, keys in self._keys[1].items()}
+        resolutions = self._runner.state.resolutions.values()
+        failing, spares = rules.failing_open(resolutions), rules.spare_backends(resolutions, self._exports)
+        return {
+            address: rules.services_in_use(keys, reconciler.table, failing, spares) for address, keys in self._keys[1].items()
+        }
 
     async def _review(self) -> bool:
         """Decide on all addresses, and write their routes. Return whether to do so again soon."""
@@ -131,7 +135,10 @@ class Exports:
             questions = export.questions(own)
             verdict = export.judge(own, await ask_in_turn(questions) if questions else {})
             if verdict == rules.EXPORTED:
-                verdict = await trio.to_thread.run_sync(_verdict_of_host, export.address)
+                forwards = not all(question.is_routed for service in own for question in service.backends + service.spares)
+                verdict = await trio.to_thread.run_sync(partial(_verdict_of_host, export.address, forwards=forwards))
+            elif questions and not self._has_only(export.address, own):
+                verdict = None  # the silence was that of former backends, and the next review follows at once
             export.follow(verdict, began=began, now=trio.current_time())
             doubts.append(bool(questions) or export.is_waiting)
 
@@ -143,6 +150,12 @@ class Exports:
                     nursery.start_soon(review, export, services[address])
         await self._write()
         return any(doubts)
+
+    def _has_only(self, address: str, asked: Sequence[ServiceInUse]) -> bool:
+        """Whether no backend has come into use at an address since these services were read."""
+        present = (self._inputs.services or {}).get(address, ())
+        known = {question for service in asked for question in service.backends}
+        return all(known.issuperset(service.backends) for service in present)
 
     async def _write(self) -> None:
         async with self._writing:
@@ -168,10 +181,13 @@ def _sentence(address: str, verdict: ExportVerdict) -> str:
     return f"{address} is exported" if verdict == rules.EXPORTED else f"{address} is not exported, because {verdict.reason}"
 
 
-def _verdict_of_host(address: str) -> ExportVerdict | None:
-    """Whether the host is set up for outside clients of an address; None if that cannot be read. This blocks."""
+def _verdict_of_host(address: str, *, forwards: bool) -> ExportVerdict | None:
+    """Whether the host is set up for outside clients of an address; None if that cannot be read. This blocks.
+
+    ``forwards`` says that replies pass through this host, which those of routed servers do not.
+    """
     try:
-        if reason := why_not_forwarding(address):
+        if forwards and (reason := why_not_forwarding(address)):
             cause, _, fix = reason.partition(". ")
             return ExportVerdict(ExportState.NOT_FORWARDING, f"{cause}. {MAKES_A_ROUTER}. {fix}")
         with Links() as links:

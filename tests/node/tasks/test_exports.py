@@ -41,7 +41,7 @@ class Rig:
         patch.setattr(task, "write_exported", self._write)
         patch.setattr(task, "read_exported", lambda: self.routes)
         patch.setattr(task, "ask_in_turn", self._ask)
-        patch.setattr(task, "_verdict_of_host", lambda _address: self.of_host)
+        patch.setattr(task, "_verdict_of_host", lambda _address, **_options: self.of_host)
 
     def running(self) -> AbstractAsyncContextManager[None]:
         runner: Any = self
