@@ -19,8 +19,8 @@ class SourceRules:
 
     Attributes:
         routing: The last reading.
-        is_followed: Whether somebody asks for a new reading after each change. Only then do tunnels get a fixed source,
-            because one may return with another address.
+        is_followed: Whether somebody asks for a new reading after each change. Only then do addresses that come and go
+            become fixed sources.
     """
 
     def __init__(self, netns: str | None) -> None:
@@ -45,7 +45,7 @@ class SourceRules:
 
     def _take(self, routing: Routing) -> None:
         self.routing, self._limit = routing, ""
-        self._wanted = sources_for(routing, with_tunnels=self.is_followed)
+        self._wanted = sources_for(routing, is_followed=self.is_followed)
         if routing.hops is None:
             self._limit = f"this host has more than {ROUTES_MAX:,} routes"
         if len(self._wanted) > SOURCES_MAX:

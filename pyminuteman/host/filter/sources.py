@@ -53,8 +53,11 @@ Sources = tuple[Source, ...]
 """The first that fits a connection counts. Those of IPv4 come first."""
 
 
-def sources_for(routing: Routing, *, with_tunnels: bool) -> Sources:
-    """The sources that a host needs; none on an ordinary LAN. It stops soon after :data:`SOURCES_MAX`."""
+def sources_for(routing: Routing, *, is_followed: bool) -> Sources:
+    """The sources that a host needs; none on an ordinary LAN. It stops soon after :data:`SOURCES_MAX`.
+
+    Unless somebody follows the routes, tunnels and floating addresses are left to masquerading, because they come and go.
+    """
     hops: dict[tuple[int, int], list[Hop]] = {}
     for hop in routing.hops or ():
         hops.setdefault((hop.network.version, hop.device), []).append(hop)
@@ -64,10 +67,11 @@ def sources_for(routing: Routing, *, with_tunnels: bool) -> Sources:
         if device is None or index == LOOPBACK_INDEX or not _PLAIN_NAME.fullmatch(device.name):
             continue
         own = [one for one in routing.addresses if one.device == index and one.address.version == version]
-        is_tunnel = with_tunnels and device.is_tunnel
+        is_tunnel = is_followed and device.is_tunnel
         needed: dict[IPNetwork, IPAddress | None] = {}
         for hop in of_device:
-            needed.setdefault(hop.network, _needed(hop, own, routing.addresses, is_tunnel=is_tunnel))
+            source = _needed(hop, own, routing.addresses, is_tunnel=is_tunnel)
+            needed.setdefault(hop.network, source if is_followed or not _may_float(source, own) else None)
         found += [Source(device.name, str(network), str(source or "")) for network, source in _fewest(needed, version)]
     return tuple(sorted(found, key=lambda source: source.version))
 
@@ -92,6 +96,12 @@ def _needed(hop: Hop, own: Sequence[Assigned], everywhere: Iterable[Assigned], *
     masqueraded = _chosen_in_ipv6(hop, own) if hop.network.version == 6 else _chosen_in_ipv4(hop, own, everywhere)  # noqa: PLR2004
     direct = hop.source or masqueraded
     return direct if is_tunnel or direct != masqueraded else None
+
+
+def _may_float(address: IPAddress | None, own: Sequence[Assigned]) -> bool:
+    """Whether it stands beside a device's own address in that one's subnet, which is how keepalived adds its addresses."""
+    is_added = any(one.address == address and (one.is_secondary or one.subnet.num_addresses == 1) for one in own)
+    return is_added and any(address in one.subnet for one in own if one.address != address)
 
 
 def _chosen_in_ipv4(hop: Hop, own: Sequence[Assigned], everywhere: Iterable[Assigned]) -> IPAddress | None:

@@ -42,16 +42,28 @@ def find_flows(
     Raises:
         HostSetupError: The kernel refused, or did not answer.
     """
-    wanted, ends_of = set(map(nfnetlink.pack_ends, targets)), nfnetlink.ENDS[family].unpack_from
+    wanted = set(map(nfnetlink.pack_ends, targets))
+    flows = _list_flows(family, protocol, lambda ends: ends[:2] in wanted, unanswered=unanswered, netns=netns)
+    return [flow for flow in flows if is_stale(flow)]
+
+
+def find_masqueraded(family: int, protocol: int, is_stale: Callable[[str], bool]) -> list[Flow]:
+    """The entries of IPVS to which a rule has given a stale source address. Raises like :func:`find_flows`."""
+    flows = _list_flows(family, protocol, lambda ends: ends[:2] != ends[2:], unanswered=False, netns=None)
+    return [flow for flow in flows if flow.is_masqueraded and flow.seen_as is not None and is_stale(flow.seen_as[0])]
+
+
+def _list_flows(
+    family: int, protocol: int, is_wanted: Callable[[nfnetlink.Ends], bool], *, unanswered: bool, netns: str | None
+) -> list[Flow]:
+    ends_of = nfnetlink.ENDS[family].unpack_from
     try:
         with open_netfilter(netns) as netfilter:
             listed = netlink.answers(netfilter, nfnetlink.list_flows(family, protocol, unanswered=unanswered))
             # Decoding all that a busy host lists would take seconds.
-            listed = (payload for payload in listed if ends_of(payload)[:2] in wanted and nfnetlink.IN_TIME_WAIT not in payload)
+            listed = (payload for payload in listed if is_wanted(ends_of(payload)) and nfnetlink.IN_TIME_WAIT not in payload)
             flows = filter(None, (nfnetlink.flow_of(nfnetlink.attributes_of_message(payload)) for payload in listed))
-            return [
-                flow for flow in flows if flow.protocol == protocol and not (unanswered and flow.has_reply) and is_stale(flow)
-            ]
+            return [flow for flow in flows if flow.protocol == protocol and not (unanswered and flow.has_reply)]
     except OSError as error:
         raise _undeletable(error) from error
 

@@ -319,7 +319,7 @@ def _start_beside_loop(nursery: trio.Nursery, config: Configuration, host: Host,
     if host.double is None:  # the nodes of a test share one host, whose addresses are none of theirs
         nursery.start_soon(_list_addresses, status, config.host.device)
     if loop.setup is not None and loop.setup.settings.parts.masquerade:
-        nursery.start_soon(watch_routes, loop.setup)
+        nursery.start_soon(watch_routes, loop.setup, host.events)
     nursery.start_soon(interfaces.connections.follow, host.events)
     nursery.start_soon(watch_traffic, host.traffic_reader, status.traffic, loop.reconciler)
     nursery.start_soon(watch_isolation, status.isolation, host.events)

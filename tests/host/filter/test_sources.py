@@ -32,8 +32,8 @@ def ip():
         yield run
 
 
-def found(*, with_tunnels=True):
-    return [" ".join(source).strip() for source in sources_for(read_routing(None), with_tunnels=with_tunnels)]
+def found(*, is_followed=True):
+    return [" ".join(source).strip() for source in sources_for(read_routing(None), is_followed=is_followed)]
 
 
 def direct_source(address):
@@ -75,7 +75,7 @@ def direct_source(address):
 def test_only_routes_on_which_masquerading_is_wrong_get_a_source(ip, commands, expected):
     ip(commands)
     assert sorted(found()) == sorted(expected)
-    sources = sources_for(read_routing(None), with_tunnels=True)
+    sources = sources_for(read_routing(None), is_followed=True)
     for source in (source for source in sources if source.address):
         network = ip_network(source.network)
         assert direct_source(str(network[network.num_addresses // 3])) == source.address
@@ -84,7 +84,7 @@ def test_only_routes_on_which_masquerading_is_wrong_get_a_source(ip, commands, e
 @needs(why_no_cluster_namespaces())
 def test_a_tunnel_gets_one_only_while_its_address_is_followed(ip):
     ip("link add vpn up type vxlan id 1 dstport 4789; address add 10.9.0.2/24 dev vpn; address add fd00:9::2/64 dev vpn nodad")
-    assert (found(), found(with_tunnels=False)) == (["vpn 0.0.0.0/0 10.9.0.2", "vpn ::/0 fd00:9::2"], [])
+    assert (found(), found(is_followed=False)) == (["vpn 0.0.0.0/0 10.9.0.2", "vpn ::/0 fd00:9::2"], [])
 
 
 @needs(why_no_cluster_namespaces())
@@ -116,10 +116,18 @@ def test_many_routes_with_one_source_need_one_rule_and_too_many_rules_are_report
         return [Hop(ip_network((number << 8, 24)), 2, None, ip_address(source)) for number, source in enumerate(sources, 1)]
 
     devices = {2: Device("eth0", is_tunnel=False)}
-    assert sources_for(Routing(devices, [], hops([1] * 5000)), with_tunnels=True) == (Source("eth0", "0.0.0.0/0", "0.0.0.1"),)
+    assert sources_for(Routing(devices, [], hops([1] * 5000)), is_followed=True) == (Source("eth0", "0.0.0.0/0", "0.0.0.1"),)
     for many, words in (hops(range(1, SOURCES_MAX + 9)), "rules"), (None, f"{routing.ROUTES_MAX:,} routes"):
         monkeypatch.setattr(source_rules, "read_routing", lambda _netns, many=many: Routing(devices, [], many))
         rules, written = source_rules.SourceRules(None), []
         rules.write(SimpleNamespace(set_sources=written.append), reread=True)
         assert written == [()]
         assert words in rules.status()[0].reason
+
+
+@needs(why_no_cluster_namespaces())
+@pytest.mark.parametrize("prefix", [24, 32])
+def test_without_a_daemon_an_address_that_may_float_is_no_fixed_source(ip, prefix):
+    ip(f"{LAN}; address add 192.0.2.100/{prefix} dev wan; route add 10.8.0.0/16 via 192.0.2.1 src 192.0.2.100")
+    fixed = "wan 10.8.0.0/16 192.0.2.100"
+    assert (fixed in found(), fixed in found(is_followed=False)) == (True, False)
