@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from socket import IPPROTO_TCP, IPPROTO_UDP
 
 from pyminuteman.addresses import IPV4, IPV6
-from pyminuteman.host.filter.sources import sources_for
+from pyminuteman.host.filter.sources import Sources
 from pyminuteman.host.interfaces.links import LOOPBACK, Links
 from pyminuteman.host.interfaces.routing import Routing
 from pyminuteman.host.kernel_calls.conntrack import delete_flows, find_masqueraded
@@ -32,9 +32,8 @@ class LostSources:
         self.is_due = True
         """Whether to call :meth:`forget_flows`. An address may have left before this process began."""
 
-    def note(self, routing: Routing) -> None:
+    def note(self, routing: Routing, sources: Sources) -> None:
         """Take a new reading."""
-        sources = sources_for(routing, is_followed=True)
         self._devices |= {source.address: source.device for source in sources if source.address and source.device != LOOPBACK}
         lost = self._devices.keys() - {str(one.address) for one in routing.addresses}
         present = (one for one in routing.addresses if one.device in routing.devices)

@@ -19,6 +19,7 @@ class SourceRules:
 
     Attributes:
         routing: The last reading.
+        wanted: The sources that it needs.
         is_followed: Whether somebody asks for a new reading after each change. Only then do addresses that come and go
             become fixed sources.
     """
@@ -27,7 +28,7 @@ class SourceRules:
         self.routing: Routing | None = None
         self.is_followed = False
         self._netns = netns
-        self._wanted: Sources = ()
+        self.wanted: Sources = ()
         self._limit = self._error = ""
 
     def write(self, firewall: VIPFirewall, *, reread: bool) -> None:
@@ -35,7 +36,7 @@ class SourceRules:
         try:
             if reread or self.routing is None:
                 self._take(read_routing(self._netns))
-            firewall.set_sources(self._wanted)
+            firewall.set_sources(self.wanted)
         except OSError as error:
             self._error = f"the routes cannot be read ({error.strerror or error})"
         except HostSetupError as error:
@@ -45,11 +46,11 @@ class SourceRules:
 
     def _take(self, routing: Routing) -> None:
         self.routing, self._limit = routing, ""
-        self._wanted = sources_for(routing, is_followed=self.is_followed)
+        self.wanted = sources_for(routing, is_followed=self.is_followed)
         if routing.hops is None:
             self._limit = f"this host has more than {ROUTES_MAX:,} routes"
-        if len(self._wanted) > SOURCES_MAX:
-            self._wanted, self._limit = (), f"this host's addresses and routes would need more than {SOURCES_MAX:,} rules"
+        if len(self.wanted) > SOURCES_MAX:
+            self.wanted, self._limit = (), f"this host's addresses and routes would need more than {SOURCES_MAX:,} rules"
 
     def status(self) -> list[StepStatus]:
         """Never blocks. A limit is no fault, because masquerading is right for most such hosts."""

@@ -41,9 +41,9 @@ async def _follow(setup: HostSetup, watch: socket.socket, events: EventLog) -> N
     lost, forget_at = LostSources(), inf
     while True:
         began = trio.current_time()
-        routing = await trio.to_thread.run_sync(partial(setup.follow_routes, goes_on=True))
+        routing, sources = await trio.to_thread.run_sync(partial(setup.follow_routes, goes_on=True))
         if routing is not None:
-            await trio.to_thread.run_sync(lost.note, routing)
+            lost.note(routing, sources)
             forget_at = min(forget_at, began + _RETURN_SECONDS) if lost.is_due else inf
         await trio.sleep(min(_REST_MAX_SECONDS, _REST_FACTOR * (trio.current_time() - began)))
         while True:
