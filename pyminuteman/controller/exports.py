@@ -20,7 +20,6 @@ from enum import Enum, StrEnum, auto
 from itertools import chain
 from math import inf
 from random import Random
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint
@@ -135,7 +134,7 @@ def services_in_use(
     keys: Iterable[ServiceKey],
     table: Snapshot,
     failing: Container[ServiceKey],
-    spares: Mapping[ServiceKey, tuple[Question, ...]] = MappingProxyType({}),
+    spares: Mapping[ServiceKey, tuple[Question, ...]],
 ) -> list[ServiceInUse]:
     """What the kernel's table has for these services."""
     services = []
