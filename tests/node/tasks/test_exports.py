@@ -14,10 +14,10 @@ from pyminuteman.controller import exports as rules
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.exports import Answer, ExportState, Question
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.ipvs import Destination, Snapshot
+from pyminuteman.ipvs import Destination, ForwardingMethod, Snapshot
 from pyminuteman.node.tasks import exports as task
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, resolve
 from tests.support.virtual_time import on_virtual_clock
 
@@ -37,11 +37,12 @@ class Rig:
         self.routes: frozenset[str] = frozenset()
         self.writes: list[frozenset[str]] = []
         self.answer, self.asked, self.of_host = Answer.ACCEPTS, 0, rules.EXPORTED
+        self.asking_seconds, self.needs_forwarding = 0.0, None
         self.drains = self.lets_go = self.refuses = False
         patch.setattr(task, "write_exported", self._write)
         patch.setattr(task, "read_exported", lambda: self.routes)
         patch.setattr(task, "ask_in_turn", self._ask)
-        patch.setattr(task, "_verdict_of_host", lambda _address, **_options: self.of_host)
+        patch.setattr(task, "_verdict_of_host", self._of_host)
 
     def running(self) -> AbstractAsyncContextManager[None]:
         runner: Any = self
@@ -53,9 +54,9 @@ class Rig:
 
     wait_refreshed = wait_synced
 
-    async def sync(self, *, fails: bool = False) -> None:
+    async def sync(self, vip: VIP = WEB, *, fails: bool = False) -> None:
         adjustments = Adjustments(unhealthy=frozenset([(None, BACKEND.key)] if fails else []))
-        resolution = resolve(WEB, AddressBook(), Conditions(lambda _: Reach.UP, adjustments=adjustments))
+        resolution = resolve(vip, AddressBook(), Conditions(lambda _: Reach.UP, adjustments=adjustments))
         rows: dict[Any, tuple[Destination, ...]] = dict(resolution.services)
         self.table, self.served = Snapshot.of(rows), frozenset(resolution.own_keys)
         self.state.resolutions, self.status.last_sync_at = {WEB.key: resolution}, 1.0
@@ -76,7 +77,13 @@ class Rig:
 
     async def _ask(self, questions: Sequence[Question]) -> dict[Question, Answer]:
         self.asked += 1
-        return dict.fromkeys(questions, self.answer)
+        answers = dict.fromkeys(questions, self.answer)
+        await trio.sleep(self.asking_seconds)
+        return answers
+
+    def _of_host(self, _address: str, *, forwards: bool) -> rules.ExportVerdict:
+        self.needs_forwarding = forwards
+        return self.of_host
 
 
 @pytest.fixture
@@ -161,3 +168,24 @@ async def test_a_refused_route_is_a_problem_and_is_tried_again(rig: Rig) -> None
         rig.refuses = False
         await trio.sleep(11)
         assert (rig.shown, list(rig.exports.problems())) == (ExportState.EXPORTED, [])
+
+
+@on_virtual_clock
+async def test_the_silence_of_a_backend_that_has_been_replaced_withdraws_nothing(rig: Rig) -> None:
+    async with rig.running():
+        await rig.sync()
+        rig.answer, rig.asking_seconds = Answer.SILENT, 1.5
+        await rig.sync(fails=True)
+        rig.answer, rig.asking_seconds = Answer.ACCEPTS, 0.0
+        await rig.sync(VIP(WEB.key, (Backend("10.0.0.6", 8080),)))
+        await trio.sleep(5)
+        assert rig.asked == 3
+        assert all(rig.writes)
+
+
+@pytest.mark.parametrize("forward", [ForwardingMethod.MASQUERADE, ForwardingMethod.ROUTE])
+@on_virtual_clock
+async def test_only_a_masqueraded_vip_needs_forwarding(rig: Rig, forward: ForwardingMethod) -> None:
+    async with rig.running():
+        await rig.sync(VIP(WEB.key, (Backend("10.0.0.5", 80),), VIPSettings(forward=forward)))
+        assert rig.needs_forwarding is (forward is ForwardingMethod.MASQUERADE)
