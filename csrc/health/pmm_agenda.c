@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Decides which check comes next. It shares descriptors as health/running/turns.py does for the other kinds of check:
+ * Decides which check comes next. It shares descriptors and places as health/running/turns.py does for the other kinds of check:
  *
  * 1. Checks whose last run had no answer get at most half of the descriptors.
- * 2. A place, which is an address and a port, starts no check while it holds as many descriptors as are still free.
- * 3. Places that wait take turns. */
+ * 2. An owner, which is an address and a port, starts no check while it holds as many descriptors as are still free.
+ * 3. A check that needs a place starts only while one is free. One whose last run had no answer needs none.
+ * 4. Owners that wait take turns. */
 #include "pmm_checks_internal.h"
 
 #include <errno.h>
@@ -17,17 +18,17 @@ struct queue {
 	uint32_t running;
 };
 
-struct pmm_place {
+struct pmm_owner {
 	uint8_t address[16];
 	uint16_t port;
 	uint32_t users;
-	struct queue queues[2]; /* by was_silent */
+	struct queue queues[PMM_NEEDS];
 };
 
 void pmm_agenda_init(struct pmm_agenda *agenda)
 {
-	pmm_link_init(&agenda->rounds[0]);
-	pmm_link_init(&agenda->rounds[1]);
+	for (int need = 0; need < PMM_NEEDS; need++)
+		pmm_link_init(&agenda->rounds[need]);
 }
 
 /* -- timers ------------------------------------------------------------------------------------------------------------- */
@@ -72,115 +73,135 @@ void pmm_agenda_stop_timer(struct pmm_agenda *agenda, struct pmm_check *check)
 	check->timer = 0;
 }
 
-/* -- places ------------------------------------------------------------------------------------------------------------- */
+/* -- owners ------------------------------------------------------------------------------------------------------------- */
 
 static int compare(const void *one, const void *other)
 {
-	return memcmp(one, other, offsetof(struct pmm_place, port) + sizeof(uint16_t));
+	return memcmp(one, other, offsetof(struct pmm_owner, port) + sizeof(uint16_t));
 }
 
 int pmm_agenda_add(struct pmm_agenda *agenda, struct pmm_check *check)
 {
-	struct pmm_place *place = calloc(1, sizeof(*place)), **found;
+	struct pmm_owner *owner = calloc(1, sizeof(*owner)), **found;
 
-	if (!place)
+	if (!owner)
 		return -ENOMEM;
-	memcpy(place->address, check->order.address, sizeof(place->address));
-	place->port = check->order.port;
-	for (int i = 0; i < 2; i++) {
-		pmm_link_init(&place->queues[i].link);
-		pmm_link_init(&place->queues[i].checks);
+	memcpy(owner->address, check->order.address, sizeof(owner->address));
+	owner->port = check->order.port;
+	for (int need = 0; need < PMM_NEEDS; need++) {
+		pmm_link_init(&owner->queues[need].link);
+		pmm_link_init(&owner->queues[need].checks);
 	}
-	found = tsearch(place, &agenda->places, compare);
-	if (!found || *found != place)
-		free(place);
+	found = tsearch(owner, &agenda->owners, compare);
+	if (!found || *found != owner)
+		free(owner);
 	if (!found)
 		return -ENOMEM;
-	check->place = *found;
-	check->place->users++;
+	check->owner = *found;
+	check->owner->users++;
 	return 0;
 }
 
 void pmm_agenda_remove(struct pmm_agenda *agenda, struct pmm_check *check)
 {
-	struct pmm_place *place = check->place;
+	struct pmm_owner *owner = check->owner;
 
 	pmm_agenda_stop_timer(agenda, check);
 	pmm_link_remove(&check->link);
 	if (check->progress.waiting_since > 0)
 		agenda->waiting--;
-	if (--place->users)
+	if (--owner->users)
 		return;
-	pmm_link_remove(&place->queues[0].link);
-	pmm_link_remove(&place->queues[1].link);
-	tdelete(place, &agenda->places, compare);
-	free(place);
+	for (int need = 0; need < PMM_NEEDS; need++)
+		pmm_link_remove(&owner->queues[need].link);
+	tdelete(owner, &agenda->owners, compare);
+	free(owner);
 }
 
 /* -- turns -------------------------------------------------------------------------------------------------------------- */
 
-static void join_round(struct pmm_agenda *agenda, struct queue *queue, bool is_silent)
+static enum pmm_need need_of(const struct pmm_check *check)
+{
+	if (check->order.was_silent)
+		return PMM_SPARE_DESCRIPTOR;
+	return check->order.dialogue.place > 0 ? PMM_PLACE : PMM_DESCRIPTOR;
+}
+
+static void join_round(struct pmm_agenda *agenda, struct queue *queue, enum pmm_need need)
 {
 	if (pmm_link_is_alone(&queue->link) && !pmm_link_is_alone(&queue->checks))
-		pmm_link_append(&agenda->rounds[is_silent], &queue->link);
+		pmm_link_append(&agenda->rounds[need], &queue->link);
 }
 
 void pmm_agenda_enqueue(struct pmm_agenda *agenda, struct pmm_check *check)
 {
-	struct queue *queue = &check->place->queues[check->order.was_silent];
+	struct queue *queue = &check->owner->queues[need_of(check)];
 
 	pmm_link_append(&queue->checks, &check->link);
 	agenda->waiting++;
-	join_round(agenda, queue, check->order.was_silent);
+	join_round(agenda, queue, need_of(check));
 }
 
 /* Negative if the limit has been lowered since the running checks began. */
-static int64_t room(const struct pmm_agenda *agenda, bool is_silent)
+static int64_t room(const struct pmm_agenda *agenda, enum pmm_need need)
 {
 	int64_t all = (int64_t)agenda->descriptors - agenda->running;
 	int64_t silent = (int64_t)(agenda->descriptors / 2) - agenda->running_silent;
 
-	return is_silent && silent < all ? silent : all;
+	return need == PMM_SPARE_DESCRIPTOR && silent < all ? silent : all;
 }
 
-static struct pmm_check *take_from_round(struct pmm_agenda *agenda, bool is_silent)
+static struct pmm_check *take_from_round(struct pmm_agenda *agenda, enum pmm_need need)
 {
-	struct pmm_link *round = &agenda->rounds[is_silent];
+	struct pmm_link *round = &agenda->rounds[need];
 
-	while (!pmm_link_is_alone(round) && room(agenda, is_silent) > 0) {
+	if (need == PMM_PLACE && agenda->places_held >= agenda->places)
+		return NULL;
+	while (!pmm_link_is_alone(round) && room(agenda, need) > 0) {
 		struct queue *queue = (struct queue *)round->next;
-		struct pmm_link *first = queue->checks.next;
+		struct pmm_check *first = (struct pmm_check *)queue->checks.next;
 
 		pmm_link_remove(&queue->link);
 		if (pmm_link_is_alone(&queue->checks))
 			continue;
-		if (queue->running >= room(agenda, is_silent))
+		if (queue->running >= room(agenda, need))
 			continue; /* it joins again when one of its checks ends */
-		pmm_link_remove(first);
-		join_round(agenda, queue, is_silent);
+		pmm_link_remove(&first->link);
+		join_round(agenda, queue, need);
+		first->has_place = need == PMM_PLACE;
 		queue->running++;
 		agenda->running++;
-		agenda->running_silent += is_silent;
+		agenda->running_silent += first->order.was_silent;
+		agenda->places_held += first->has_place;
 		agenda->waiting--;
-		agenda->silent_is_next = !is_silent;
-		return (struct pmm_check *)first;
+		agenda->served_last = need;
+		return first;
 	}
 	return NULL;
 }
 
 struct pmm_check *pmm_agenda_take(struct pmm_agenda *agenda)
 {
-	struct pmm_check *check = take_from_round(agenda, agenda->silent_is_next);
+	struct pmm_check *check = NULL;
 
-	return check ? check : take_from_round(agenda, !agenda->silent_is_next);
+	for (unsigned turn = 1; turn <= PMM_NEEDS && !check; turn++)
+		check = take_from_round(agenda, (agenda->served_last + turn) % PMM_NEEDS);
+	return check;
+}
+
+void pmm_agenda_give_up_place(struct pmm_agenda *agenda, struct pmm_check *check)
+{
+	agenda->places_held -= check->has_place;
+	check->has_place = false;
 }
 
 void pmm_agenda_release(struct pmm_agenda *agenda, struct pmm_check *check)
 {
-	struct queue *queue = &check->place->queues[check->order.was_silent];
+	struct queue *queue = &check->owner->queues[need_of(check)];
 
+	pmm_agenda_give_up_place(agenda, check);
 	queue->running--;
 	agenda->running--;
 	agenda->running_silent -= check->order.was_silent;
-	join_round(agenda, queue, check->order.was_silent);
+	join_round(agenda, queue, need_of(check));
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The loop of the checks that only connect, its thread, and the calls from Python. */
+ * The loop of the checks over plain TCP, its thread, and the calls from Python. */
 #include "pmm_checks_internal.h"
 
 #include <errno.h>
@@ -16,7 +16,10 @@
 /* Checks start at multiples of a tick, since waking up costs more than a check does. */
 static const double TICK_SECONDS = 0.05, SHORT_TICK_SECONDS = 0.005;
 static const double SHORT_PAUSE_SECONDS = 0.4; /* below this, the longer tick would shorten a pause too much */
+/* For the same reason, replies that are likely to change nothing wait so long for others before the caller is woken. */
+static const double BATCH_SECONDS = 0.02;
 enum {
+	UNREAD_MAX = 16 << 20, /* no check starts while the replies that the caller has not taken have more bytes */
 	STEP_MAX = 64, /* the answers, and the timers, of one step. This bounds how long a caller waits for the lock. */
 	IDS_MAX = 1 << 24,
 	STACK_SIZE = 256 * 1024
@@ -26,13 +29,15 @@ struct pmm_checks {
 	struct pmm_link link; /* in `everyone`. It comes first, so a link is also its checks. */
 	pthread_mutex_t gate, lock;
 	pthread_t thread;
-	bool has_thread, is_stopping, lacks_descriptors;
+	bool has_thread, is_stopping, lacks_room, is_ringing;
 	int epoll, wake, bell; /* the last two are eventfds: for the thread, and for the caller */
 	struct pmm_spare spare;
 	struct pmm_agenda agenda;
 	struct pmm_check **by_id;
 	uint32_t ids;
 	struct pmm_link news;
+	size_t unread;
+	double ring_at;
 	uint64_t repeats[3];
 	unsigned seed;
 };
@@ -58,12 +63,44 @@ static void unlock(struct pmm_checks *c)
 	pthread_mutex_unlock(&c->lock);
 }
 
+/* -- the news ----------------------------------------------------------------------------------------------------------- */
+
+/* The check must not be in the queue of its owner. */
+static void withdraw_news(struct pmm_checks *c, struct pmm_check *check)
+{
+	pmm_link_remove(&check->link);
+	c->unread -= check->unread;
+	check->unread = 0;
+}
+
+static void announce(struct pmm_checks *c, struct pmm_check *check)
+{
+	bool can_wait = check->order.routine.outcome == PMM_GOING_ON && check->talk.size;
+
+	c->unread += check->talk.size - check->unread;
+	check->unread = check->talk.size;
+	if (pmm_link_is_alone(&check->link))
+		pmm_link_append(&c->news, &check->link);
+	if (c->has_thread)
+		c->ring_at = fmin(c->ring_at, check->result.ended + (can_wait ? BATCH_SECONDS : 0));
+}
+
+static void ring(struct pmm_checks *c)
+{
+	if (!c->is_ringing)
+		eventfd_write(c->bell, 1);
+	c->is_ringing = true;
+	c->ring_at = INFINITY;
+}
+
 /* -- the loop ----------------------------------------------------------------------------------------------------------- */
 
 /* The time is rounded down, so that a failure is never noticed later than the interval says. */
 static void plan(struct pmm_checks *c, struct pmm_check *check, double due, double now)
 {
-	double tick = due - now < SHORT_PAUSE_SECONDS ? SHORT_TICK_SECONDS : TICK_SECONDS;
+	/* A server's program must accept each check that needs a place, so those are not bunched. */
+	bool is_short = due - now < SHORT_PAUSE_SECONDS || check->order.dialogue.place > 0;
+	double tick = is_short ? SHORT_TICK_SECONDS : TICK_SECONDS;
 
 	check->order.due = fmin(due, floor(due / tick) * tick);
 	pmm_agenda_set_timer(&c->agenda, check, check->order.due);
@@ -73,6 +110,8 @@ static bool is_expected(const struct pmm_routine *routine, const struct pmm_resu
 {
 	if (routine->interval <= 0 || result->outcome != routine->outcome)
 		return false;
+	if (result->reply_size && result->outcome != PMM_KNOWN)
+		return false;
 	if (routine->limit && result->counted == routine->limit)
 		return false;
 	if (result->delay > routine->delay_max)
@@ -80,61 +119,96 @@ static bool is_expected(const struct pmm_routine *routine, const struct pmm_resu
 	return routine->took_min <= result->took && result->took <= routine->took_max;
 }
 
-static void conclude(struct pmm_checks *c, struct pmm_check *check, int outcome, double now)
+static void note(struct pmm_check *check, int outcome, double now)
 {
-	const struct pmm_routine *routine = &check->order.routine;
-
-	pmm_connect_end(check, &c->spare);
-	pmm_agenda_release(&c->agenda, check);
 	check->result.id = check->order.id;
 	check->result.outcome = outcome;
 	check->result.delay = check->began - check->order.due;
 	check->result.took = now - check->began;
 	check->result.ended = now;
-	if (is_expected(routine, &check->result)) {
-		double chance = 2.0 * rand_r(&c->seed) / RAND_MAX - 1;
+	check->result.reply_size = check->talk.size;
+}
 
-		c->repeats[routine->counter]++;
-		check->result.counted += routine->limit > 0;
-		check->progress = (struct pmm_progress){ .repeated = now, .took = check->result.took };
-		plan(c, check, now + routine->interval * (1 + routine->jitter * chance), now);
-		return;
+static void end_run(struct pmm_checks *c, struct pmm_check *check)
+{
+	/* Closing is not enough: while a child that is about to call exec has a copy, epoll would go on reporting it. */
+	if (check->events)
+		epoll_ctl(c->epoll, EPOLL_CTL_DEL, check->socket, NULL);
+	check->events = 0;
+	pmm_agenda_stop_timer(&c->agenda, check);
+	pmm_connect_end(check, &c->spare);
+	pmm_agenda_release(&c->agenda, check);
+}
+
+static void repeat(struct pmm_checks *c, struct pmm_check *check)
+{
+	const struct pmm_routine *routine = &check->order.routine;
+	double took = check->talk.size ? check->result.replied : check->result.took;
+	double ended = check->began + took, chance = 2.0 * rand_r(&c->seed) / RAND_MAX - 1;
+
+	withdraw_news(c, check);
+	pmm_connect_drop_reply(check);
+	c->repeats[routine->counter]++;
+	check->result.counted += routine->limit > 0;
+	check->progress = (struct pmm_progress){ .repeated = ended, .took = took };
+	plan(c, check, ended + routine->interval * (1 + routine->jitter * chance), ended);
+}
+
+static void conclude(struct pmm_checks *c, struct pmm_check *check, int outcome, double now)
+{
+	end_run(c, check);
+	note(check, check->talk.is_known ? PMM_KNOWN : outcome, now);
+	if (is_expected(&check->order.routine, &check->result))
+		repeat(c, check);
+	else
+		announce(c, check);
+}
+
+static int keep_waiting(struct pmm_checks *c, struct pmm_check *check, double now)
+{
+	bool has_sent = check->talk.is_connected && check->talk.sent == check->order.dialogue.message_size;
+	struct epoll_event event = { .events = has_sent ? EPOLLIN : EPOLLOUT, .data.ptr = check };
+	double place_until = check->began + check->order.dialogue.place;
+
+	if (event.events != check->events &&
+	    epoll_ctl(c->epoll, check->events ? EPOLL_CTL_MOD : EPOLL_CTL_ADD, check->socket, &event))
+		return -1;
+	check->events = event.events;
+	if (now >= place_until)
+		pmm_agenda_give_up_place(&c->agenda, check);
+	pmm_agenda_set_timer(&c->agenda, check, check->has_place ? fmin(place_until, check->deadline) : check->deadline);
+	return 0;
+}
+
+/* Follows what the socket of a running check has said. An answer that is there counts, however late it is read. */
+static void proceed(struct pmm_checks *c, struct pmm_check *check, int outcome)
+{
+	const struct pmm_talk *talk = &check->talk;
+	double now = clock_now();
+
+	if (outcome == PMM_GOING_ON || outcome == PMM_ENDED)
+		check->result.replied = now - check->began;
+	/* Closing before the rest of a reply has come would reset the connection, and servers log that. */
+	if (talk->is_known)
+		check->deadline = talk->size < PMM_SHORT_REPLY ? fmin(check->deadline, now + check->order.dialogue.linger) : now;
+	if (outcome != EALREADY && outcome != PMM_GOING_ON) {
+		conclude(c, check, outcome, now);
+	} else if (now >= check->deadline) {
+		conclude(c, check, PMM_NO_ANSWER, now);
+	} else if (keep_waiting(c, check, now)) {
+		conclude(c, check, PMM_NOT_MADE + errno, now);
+	} else if (outcome == PMM_GOING_ON && !talk->is_known) {
+		note(check, outcome, now);
+		announce(c, check);
 	}
-	if (c->has_thread && pmm_link_is_alone(&c->news))
-		eventfd_write(c->bell, 1);
-	pmm_link_append(&c->news, &check->link);
 }
 
 static void start(struct pmm_checks *c, struct pmm_check *check, double now)
 {
-	struct epoll_event event = { .events = EPOLLOUT, .data.ptr = check };
-	int outcome;
-
 	check->progress.waiting_since = 0;
 	check->began = now;
-	outcome = pmm_connect_begin(check, &c->spare);
-	if (outcome == EALREADY && epoll_ctl(c->epoll, EPOLL_CTL_ADD, check->socket, &event))
-		outcome = PMM_NOT_MADE + errno;
-	if (outcome == EALREADY)
-		pmm_agenda_set_timer(&c->agenda, check, now + check->order.timeout);
-	else
-		conclude(c, check, outcome, clock_now());
-}
-
-static void stop_waiting(struct pmm_checks *c, struct pmm_check *check)
-{
-	/* Closing is not enough: while a child that is about to call exec has a copy, epoll would go on reporting it. */
-	epoll_ctl(c->epoll, EPOLL_CTL_DEL, check->socket, NULL);
-	pmm_agenda_stop_timer(&c->agenda, check);
-}
-
-/* Ends a check that has its answer or has reached its deadline. An answer that is there counts, however late it is read. */
-static void finish(struct pmm_checks *c, struct pmm_check *check)
-{
-	int outcome = pmm_connect_outcome(check);
-
-	stop_waiting(c, check);
-	conclude(c, check, outcome == EALREADY ? PMM_NO_ANSWER : outcome, clock_now());
+	check->deadline = now + check->order.timeout;
+	proceed(c, check, pmm_connect_begin(check, &c->spare));
 }
 
 /* Does a little of the work, and returns when there is more; 0 for at once. It starts only one check, and only after it has
@@ -149,30 +223,32 @@ static double step(struct pmm_checks *c)
 	double now;
 
 	for (int i = 0; i < count; i++)
-		finish(c, events[i].data.ptr);
+		proceed(c, events[i].data.ptr, pmm_connect_outcome(events[i].data.ptr));
+	now = clock_now();
+	if (c->ring_at <= now)
+		ring(c);
 	if (count == STEP_MAX)
 		return 0;
-	now = clock_now();
 	for (int i = 0; agenda->timer_count && agenda->timers[1].at <= now; i++) {
 		if (i == STEP_MAX)
 			return 0;
 		check = agenda->timers[1].check;
 		if (check->socket >= 0) {
-			finish(c, check);
+			proceed(c, check, pmm_connect_outcome(check));
 			continue;
 		}
 		pmm_agenda_stop_timer(agenda, check);
 		check->progress.waiting_since = now;
 		pmm_agenda_enqueue(agenda, check);
 	}
-	check = pmm_agenda_take(agenda);
+	check = c->unread > UNREAD_MAX ? NULL : pmm_agenda_take(agenda);
 	if (check) {
 		start(c, check, clock_now());
 		return 0;
 	}
-	c->lacks_descriptors = agenda->waiting > 0;
+	c->lacks_room = agenda->waiting > 0 && c->unread <= UNREAD_MAX;
 	pmm_close(&c->spare.socket);
-	return agenda->timer_count ? agenda->timers[1].at : INFINITY;
+	return agenda->timer_count ? fmin(agenda->timers[1].at, c->ring_at) : c->ring_at;
 }
 
 /* Returns NAN once the thread must end. */
@@ -285,7 +361,7 @@ int pmm_checks_new(struct pmm_checks **out, int has_thread, uint32_t seed)
 
 	if (!c)
 		return -ENOMEM;
-	*c = (struct pmm_checks){ .wake = -1, .bell = -1, .spare.socket = -1, .seed = seed };
+	*c = (struct pmm_checks){ .wake = -1, .bell = -1, .spare.socket = -1, .ring_at = INFINITY, .seed = seed };
 	pthread_mutex_init(&c->gate, NULL);
 	pthread_mutex_init(&c->lock, NULL);
 	pmm_link_init(&c->news);
@@ -311,12 +387,12 @@ static void forget(struct pmm_checks *c, uint32_t id)
 	if (!check)
 		return;
 	if (check->socket >= 0) {
-		stop_waiting(c, check);
-		pmm_connect_end(check, &c->spare);
+		end_run(c, check);
 		pmm_close(&c->spare.socket);
-		pmm_agenda_release(&c->agenda, check);
 	}
+	c->unread -= check->unread;
 	pmm_agenda_remove(&c->agenda, check);
+	pmm_connect_drop_reply(check);
 	c->by_id[id] = NULL;
 	free(check);
 }
@@ -368,6 +444,8 @@ static int make_room(struct pmm_checks *c, uint32_t id)
 
 static int follow(struct pmm_checks *c, const struct pmm_order *order, double now)
 {
+	const struct pmm_dialogue *dialogue = &order->dialogue;
+	size_t texts_size = (size_t)dialogue->message_size + dialogue->start_size + dialogue->part_size;
 	struct pmm_check *check;
 
 	if (order->id >= IDS_MAX || order->was_silent > 1)
@@ -377,9 +455,11 @@ static int follow(struct pmm_checks *c, const struct pmm_order *order, double no
 	forget(c, order->id);
 	if (!order->port)
 		return 0;
-	if (make_room(c, order->id) || !(check = malloc(sizeof(*check))))
+	if (make_room(c, order->id) || !(check = malloc(sizeof(*check) + texts_size)))
 		return -ENOMEM;
 	*check = (struct pmm_check){ .order = *order, .socket = -1 };
+	if (texts_size)
+		memcpy(check->texts, dialogue->texts, texts_size);
 	pmm_link_init(&check->link);
 	if (pmm_agenda_add(&c->agenda, check)) {
 		free(check);
@@ -390,13 +470,15 @@ static int follow(struct pmm_checks *c, const struct pmm_order *order, double no
 	return 0;
 }
 
-int pmm_checks_order(struct pmm_checks *c, const struct pmm_order *orders, uint32_t count, uint32_t descriptors)
+int pmm_checks_order(struct pmm_checks *c, const struct pmm_order *orders, uint32_t count, uint32_t descriptors,
+		     uint32_t places)
 {
 	double now = clock_now();
 	int error = 0;
 
 	lock(c);
 	c->agenda.descriptors = descriptors;
+	c->agenda.places = places;
 	for (uint32_t i = 0; i < count && !error; i++)
 		error = follow(c, &orders[i], now);
 	unlock(c);
@@ -405,18 +487,48 @@ int pmm_checks_order(struct pmm_checks *c, const struct pmm_order *orders, uint3
 	return error;
 }
 
-int pmm_checks_take(struct pmm_checks *c, struct pmm_result *results, uint32_t room)
+void pmm_checks_repeat(struct pmm_checks *c, const uint32_t *ids, uint32_t count)
 {
-	uint32_t count = 0;
+	lock(c);
+	for (uint32_t i = 0; i < count; i++) {
+		struct pmm_check *check = ids[i] < c->ids ? c->by_id[ids[i]] : NULL;
+
+		if (!check || !check->talk.size)
+			continue;
+		if (check->socket >= 0)
+			end_run(c, check);
+		repeat(c, check);
+	}
+	unlock(c);
+	if (c->has_thread)
+		eventfd_write(c->wake, 1);
+}
+
+int pmm_checks_take(struct pmm_checks *c, struct pmm_result *results, uint32_t room, char *replies)
+{
+	uint32_t count = 0, used = 0;
 	eventfd_t ignored;
 
 	lock(c);
+	if (c->has_thread && c->unread > UNREAD_MAX)
+		eventfd_write(c->wake, 1);
 	for (; count < room && !pmm_link_is_alone(&c->news); count++) {
-		results[count] = ((struct pmm_check *)c->news.next)->result;
-		pmm_link_remove(c->news.next);
+		struct pmm_check *check = (struct pmm_check *)c->news.next;
+
+		if (used + check->unread > PMM_REPLY_MAX)
+			break;
+		if (check->unread)
+			memcpy(replies + used, check->talk.reply, check->unread);
+		used += check->unread;
+		results[count] = check->result;
+		withdraw_news(c, check);
 	}
-	if (c->has_thread && pmm_link_is_alone(&c->news))
-		eventfd_read(c->bell, &ignored);
+	if (pmm_link_is_alone(&c->news)) {
+		if (c->has_thread)
+			eventfd_read(c->bell, &ignored);
+		c->is_ringing = false;
+		c->ring_at = INFINITY;
+	}
 	unlock(c);
 	return (int)count;
 }
@@ -434,6 +546,6 @@ void pmm_checks_count(struct pmm_checks *c, struct pmm_checks_counters *counters
 	lock(c);
 	memcpy(counters->repeats, c->repeats, sizeof(c->repeats));
 	counters->running = c->agenda.running;
-	counters->waiting = c->lacks_descriptors ? c->agenda.waiting : 0; /* otherwise they only wait for the processor */
+	counters->waiting = c->lacks_room ? c->agenda.waiting : 0; /* otherwise they only wait for the processor */
 	unlock(c);
 }

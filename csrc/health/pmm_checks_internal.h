@@ -39,15 +39,28 @@ static inline void pmm_link_append(struct pmm_link *list, struct pmm_link *link)
 	list->previous = link;
 }
 
+/* How far one run of a check has got with its dialogue. */
+struct pmm_talk {
+	bool is_connected, is_known;
+	uint32_t sent;
+	char *reply;
+	uint32_t size, room;
+};
+
 struct pmm_check {
-	struct pmm_link link; /* in the queue of its place, or in the news. It comes first, so a link is also its check. */
+	struct pmm_link link; /* in the queue of its owner, or in the news. It comes first, so a link is also its check. */
 	struct pmm_order order;
-	struct pmm_place *place;
+	struct pmm_owner *owner;
 	struct pmm_result result;
 	struct pmm_progress progress;
-	double began;
-	uint32_t timer; /* its position in the heap, or 0 */
-	int socket;     /* -1 unless it runs */
+	struct pmm_talk talk;
+	double began, deadline;
+	uint32_t timer;  /* its position in the heap, or 0 */
+	int socket;      /* -1 unless it runs */
+	uint32_t events; /* for which epoll watches the socket */
+	uint32_t unread; /* the size of its reply, while that is in the news */
+	bool has_place;
+	char texts[]; /* those of order.dialogue */
 };
 
 /* -- the agenda: reads no clock and makes no system call ---------------------------------------------------------------- */
@@ -57,13 +70,16 @@ struct pmm_timer {
 	struct pmm_check *check;
 };
 
+/* What a check needs in order to start, as in health/running/turns.py. */
+enum pmm_need { PMM_DESCRIPTOR, PMM_PLACE, PMM_SPARE_DESCRIPTOR, PMM_NEEDS };
+
 struct pmm_agenda {
 	struct pmm_timer *timers; /* a binary heap from position 1. The caller gives it room for all checks. */
 	uint32_t timer_count;
-	void *places;              /* a tree of tsearch(3) */
-	struct pmm_link rounds[2]; /* the queues that wait, by was_silent */
-	bool silent_is_next;
-	uint32_t descriptors, running, running_silent, waiting;
+	void *owners;                      /* a tree of tsearch(3) */
+	struct pmm_link rounds[PMM_NEEDS]; /* the queues that wait */
+	enum pmm_need served_last;
+	uint32_t descriptors, running, running_silent, waiting, places, places_held;
 };
 
 void pmm_agenda_init(struct pmm_agenda *agenda);
@@ -77,9 +93,13 @@ void pmm_agenda_stop_timer(struct pmm_agenda *agenda, struct pmm_check *check);
 void pmm_agenda_enqueue(struct pmm_agenda *agenda, struct pmm_check *check);
 /* The check that may start now, or NULL. It holds a descriptor until pmm_agenda_release. */
 struct pmm_check *pmm_agenda_take(struct pmm_agenda *agenda);
+void pmm_agenda_give_up_place(struct pmm_agenda *agenda, struct pmm_check *check);
 void pmm_agenda_release(struct pmm_agenda *agenda, struct pmm_check *check);
 
 /* -- one connection ----------------------------------------------------------------------------------------------------- */
+
+/* A longer reply is read only as far as it is needed. */
+enum { PMM_SHORT_REPLY = 4096 };
 
 /* The socket of a check that has ended, for the next one. */
 struct pmm_spare {
@@ -87,9 +107,10 @@ struct pmm_spare {
 	bool is_ipv6;
 };
 
-/* These two return an outcome, or EALREADY while the answer is still to come. */
+/* These two return an outcome, or EALREADY if nothing new has come. */
 int pmm_connect_begin(struct pmm_check *check, struct pmm_spare *spare);
-int pmm_connect_outcome(const struct pmm_check *check);
+int pmm_connect_outcome(struct pmm_check *check);
+void pmm_connect_drop_reply(struct pmm_check *check);
 void pmm_connect_end(struct pmm_check *check, struct pmm_spare *spare);
 /* Closes a descriptor unless it is -1, and sets it to -1. */
 void pmm_close(int *descriptor);

@@ -6,9 +6,12 @@
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
+
+static const int ON = 1, OFF = 0;
 
 union address {
 	struct sockaddr any;
@@ -45,7 +48,7 @@ static bool is_connected_to_itself(const struct pmm_check *check)
 }
 
 /* Starts the connection. Once it has begun, connect(2) tells how it stands. */
-int pmm_connect_outcome(const struct pmm_check *check)
+static int connect_to_backend(const struct pmm_check *check)
 {
 	union address to = address_of(&check->order);
 
@@ -54,10 +57,94 @@ int pmm_connect_outcome(const struct pmm_check *check)
 	return is_connected_to_itself(check) ? PMM_ITSELF : PMM_CONNECTED;
 }
 
+static int send_message(struct pmm_check *check)
+{
+	const struct pmm_dialogue *dialogue = &check->order.dialogue;
+	uint32_t *sent = &check->talk.sent;
+	ssize_t count = send(check->socket, check->texts + *sent, dialogue->message_size - *sent, MSG_NOSIGNAL);
+
+	if (count < 0)
+		return errno == EAGAIN ? EALREADY : PMM_BROKEN + errno;
+	*sent += (uint32_t)count;
+	return *sent < dialogue->message_size || dialogue->awaits_reply ? EALREADY : PMM_CONNECTED;
+}
+
+static bool is_known(const struct pmm_check *check)
+{
+	const struct pmm_dialogue *dialogue = &check->order.dialogue;
+	const struct pmm_talk *talk = &check->talk;
+	const char *start = check->texts + dialogue->message_size, *part = start + dialogue->start_size;
+
+	if (check->order.routine.outcome != PMM_KNOWN)
+		return false;
+	if (talk->size < dialogue->start_size || memcmp(talk->reply, start, dialogue->start_size))
+		return false;
+	return memmem(talk->reply, talk->size, part, dialogue->part_size);
+}
+
+static int make_room(struct pmm_talk *talk)
+{
+	uint32_t room = talk->room ? PMM_REPLY_MAX : PMM_SHORT_REPLY;
+	char *grown = realloc(talk->reply, room);
+
+	if (!grown)
+		return -1;
+	talk->reply = grown;
+	talk->room = room;
+	return 0;
+}
+
+/* Reads all that has come, unless less of it is known already. */
+static int receive_reply(struct pmm_check *check)
+{
+	struct pmm_talk *talk = &check->talk;
+
+	for (int outcome = EALREADY;; outcome = PMM_GOING_ON) {
+		ssize_t count;
+
+		if (talk->size == talk->room && make_room(talk))
+			return PMM_NOT_MADE + ENOMEM;
+		count = recv(check->socket, talk->reply + talk->size, talk->room - talk->size, 0);
+		if (count < 0)
+			return errno == EAGAIN ? outcome : PMM_BROKEN + errno;
+		if (!count)
+			return PMM_ENDED;
+		talk->size += (uint32_t)count;
+		talk->is_known = is_known(check);
+		if (talk->size == PMM_REPLY_MAX)
+			return PMM_ENDED;
+		if (talk->is_known || talk->size < talk->room)
+			return PMM_GOING_ON;
+	}
+}
+
+int pmm_connect_outcome(struct pmm_check *check)
+{
+	int outcome = check->talk.is_connected ? PMM_CONNECTED : connect_to_backend(check);
+
+	if (outcome != PMM_CONNECTED)
+		return outcome;
+	check->talk.is_connected = true;
+	if (check->talk.sent < check->order.dialogue.message_size)
+		return send_message(check);
+	if (!check->order.dialogue.awaits_reply)
+		return PMM_CONNECTED;
+	outcome = receive_reply(check);
+	/* A server may keep the rest back until this part is acknowledged (RFC 9293, 3.7.4). See pmm_connect_begin. */
+	if (outcome == PMM_GOING_ON && !check->talk.is_known)
+		setsockopt(check->socket, IPPROTO_TCP, TCP_QUICKACK, &ON, sizeof(ON));
+	return outcome;
+}
+
+void pmm_connect_drop_reply(struct pmm_check *check)
+{
+	free(check->talk.reply);
+	check->talk = (struct pmm_talk){ .reply = NULL };
+}
+
 static int open_socket(struct pmm_check *check, struct pmm_spare *spare)
 {
 	static const struct linger reset = { .l_onoff = 1, .l_linger = 0 };
-	static const int on = 1;
 	const struct pmm_order *order = &check->order;
 
 	if (spare->socket >= 0 && order->is_half_open && spare->is_ipv6 == order->is_ipv6) {
@@ -67,20 +154,21 @@ static int open_socket(struct pmm_check *check, struct pmm_spare *spare)
 	}
 	pmm_close(&spare->socket); /* or it would be one descriptor more than the checks may have */
 	check->socket = socket(order->is_ipv6 ? AF_INET6 : AF_INET, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-	if (check->socket < 0 || setsockopt(check->socket, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)))
+	if (check->socket < 0 || setsockopt(check->socket, SOL_SOCKET, SO_REUSEADDR, &ON, sizeof(ON)))
 		return -1;
 	return order->is_half_open ? setsockopt(check->socket, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)) : 0;
 }
 
 int pmm_connect_begin(struct pmm_check *check, struct pmm_spare *spare)
 {
-	static const int off = 0;
+	/* A message carries the acknowledgement that is held back, which saves a packet. */
+	bool holds_back = check->order.is_half_open || check->order.dialogue.message_size;
 	int outcome;
 
 	if (open_socket(check, spare))
 		return PMM_NOT_MADE + errno;
 	/* For each connection, because tcp_disconnect() forgets it. */
-	if (check->order.is_half_open && setsockopt(check->socket, IPPROTO_TCP, TCP_QUICKACK, &off, sizeof(off)))
+	if (holds_back && setsockopt(check->socket, IPPROTO_TCP, TCP_QUICKACK, &OFF, sizeof(OFF)))
 		return PMM_NOT_MADE + errno;
 	outcome = pmm_connect_outcome(check);
 	/* A backend on this host has answered by now, and needs no polling. */

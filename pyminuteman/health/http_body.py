@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-_END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
+END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
 _CHUNKED: Final = re.compile(rb"\ntransfer-encoding:[^\n]*chunked", re.IGNORECASE)
 _LENGTH: Final = re.compile(rb"\ncontent-length:[ \t]*([0-9]{1,18})", re.IGNORECASE)
 _CHUNK_SIZE: Final = re.compile(rb"(?:\r?\n)?([0-9a-fA-F]{1,15})[^\n]*\n")
@@ -13,7 +13,7 @@ _CHUNK_SIZE: Final = re.compile(rb"(?:\r?\n)?([0-9a-fA-F]{1,15})[^\n]*\n")
 
 def body_of(answer: bytes | bytearray) -> tuple[bytes, bool]:
     """The body as far as it has arrived, and whether that is all. A body without a length ends with the connection."""
-    end = _END_OF_HEAD.search(answer)
+    end = END_OF_HEAD.search(answer)
     if end is None:
         return b"", False
     head, at = answer[: end.start()], end.end()

@@ -1,8 +1,7 @@
 """Runs many health checks at once, and keeps the state of each backend.
 
-1. Each backend has one check at a time, with a deadline. A thread in C makes the checks that only connect, and reports only
-   the results that may change something. One task starts all other checks, as far as :mod:`pyminuteman.health.running.turns`
-   allows.
+1. Each backend has one check at a time, with a deadline. A thread in C makes the checks over plain TCP, and reports only
+   the results that may change something. One task starts all other checks. Both follow :mod:`pyminuteman.health.running.turns`.
 2. A check is *void* if this process was stalled, or a fault of this host explains its failure. It is counted and repeated.
 3. Any thread may read. One lock covers the states and the memory in C, so the loop never changes or frees them under a reader.
 4. Ctrl-C waits for the end of :meth:`Monitor.watch`. If another signal's handler raises in the middle of it, the monitor stops.
@@ -36,7 +35,7 @@ from pyminuteman.health.running.lateness import Lateness, delay_max
 from pyminuteman.health.running.runner import BATCH, Runner
 from pyminuteman.health.running.target_state import Health, Target, TargetState
 from pyminuteman.health.running.timetable import Timetable
-from pyminuteman.health.running.turns import Turns, descriptor_budget, share
+from pyminuteman.health.running.turns import Turns, descriptor_budget, place_seconds, share, share_of_places
 
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
@@ -67,8 +66,12 @@ class Monitor(Generic[K]):
         self._budget = descriptor_budget(open_files_max)
         self._wanted_by_tasks = 0
         """The descriptors that the checks outside of the thread would hold if they all ran at once."""
+        self._concurrency = concurrency
+        self._places_in_c = self._places_in_tasks = 0
+        """How many places the checks of each side need in an hour."""
         self._turns: Turns[TargetState[K]] = Turns(concurrency, self._budget)
         self._connections: Connections[TargetState[K]] = Connections(self._budget, in_thread=True, seed=dice.getrandbits(32))
+        self._connections.places = concurrency
         self._runner: Runner[TargetState[K]] = Runner(self._end)
         self._lateness: Lateness[TargetState[K]] = Lateness()
         self._clock = trio.lowlevel.current_clock()
@@ -112,7 +115,7 @@ class Monitor(Generic[K]):
             self._change(self._put, some, now)
             yield
         self._targets = wanted
-        self._change(self._share_descriptors)  # also without changes, because the last call may have ended before this
+        self._change(self._share)  # also without changes, because the last call may have ended before this
         self._change(self._hand_over)
 
     async def repeat(self, keys: Iterable[K]) -> None:
@@ -262,7 +265,7 @@ class Monitor(Generic[K]):
         for key, watched in states.items():
             self._targets[key] = watched.target
             self._tally(watched.health, 1)
-            self._wanted_by_tasks += watched.descriptors_in_python
+            self._tally_needs(watched, 1)
             watched.due = watched.hysteresis.due
             self._schedule(watched)
 
@@ -273,7 +276,7 @@ class Monitor(Generic[K]):
         self._turns.release(watched)
         self._runner.cancel(watched)
         self._connections.cancel(watched)
-        self._wanted_by_tasks -= watched.descriptors_in_python
+        self._tally_needs(watched, -1)
         self._lateness.forget(watched)
         self._tally(watched.health, -1)
         del self._heard[key], self._known[key]
@@ -282,27 +285,37 @@ class Monitor(Generic[K]):
         self._healthy += step * health.healthy
         self._unconfirmed += step * (not health.confirmed)
 
+    def _tally_needs(self, watched: TargetState[K], step: int) -> None:
+        if watched.plain is None:
+            self._wanted_by_tasks += step * watched.owner.descriptors
+            self._places_in_tasks += step * watched.places_an_hour
+        else:
+            self._places_in_c += step * watched.places_an_hour
+
     def _due(self) -> float:
         if self._turns.waiting:
             return min(self._timetable.due, self._turns.due)
         return self._timetable.due
 
-    def _share_descriptors(self) -> None:
+    def _share(self) -> None:
         self._connections.descriptors = share(self._budget, self._wanted_by_tasks)
         self._turns.resize(share(self._budget, len(self._connections)))
+        self._connections.places = share_of_places(self._concurrency, self._places_in_c, self._places_in_tasks)
+        self._turns.limit_places(share_of_places(self._concurrency, self._places_in_tasks, self._places_in_c))
 
     def _schedule(self, watched: TargetState[K], news: News | None = None) -> None:
         """Have the next check made. If the last one is ``news`` from the thread, the thread may go on by itself."""
-        if watched.connection is not None and not self.substitutes():
+        if watched.plain is not None and not self.substitutes():
             timeout_seconds, routine = watched.target.policy.timeout_seconds, self._routine(watched, news)
             try:
                 self._connections.order(
                     watched,
-                    watched.connection,
+                    watched.plain,
                     timeout_seconds,
                     due=watched.due,
                     was_silent=watched.was_silent,
                     routine=routine,
+                    place_seconds=place_seconds(self._places_in_c, is_confirmed=watched.health.confirmed),
                 )
             except OSError:
                 pass  # there is no thread yet. The runner makes this check, or tells why it cannot.
@@ -356,7 +369,7 @@ class Monitor(Generic[K]):
             watched.started_at = news.ended_at - news.last.took_seconds
             watched.due = watched.started_at - news.delay_seconds
             # The news may be a longer round trip, which probes allow for.
-            self._record(watched, news.last, news.ended_at, is_heard=True)
+            self._record(watched, news.last, news.ended_at, is_heard=watched.only_connects)
             self._schedule(watched, news)
         self._hand_over()
 
@@ -445,13 +458,13 @@ class Monitor(Generic[K]):
 async def open_monitor(*, concurrency: int = 64, dice: Random | None = None) -> AsyncIterator[Monitor[Any]]:
     """Open a monitor without targets. Leaving the context cancels all checks.
 
-    Checks that only connect run in a thread, so they follow real time even under a test's clock.
+    Checks over plain TCP or HTTP run in a thread, so they follow real time even under a test's clock.
     For type checkers, declare the key type first: ``monitor: Monitor[str]``.
 
     Args:
-        concurrency: How many checks start at the same time, 1 to 10,000. A check stops counting after 50 ms; those that only
-            connect or whose last run timed out do not count. It also limits how many copies of one program run at once.
-            All checks together use at most half of the process's limit of open files.
+        concurrency: How many checks start at the same time, 1 to 10,000. A check stops counting after 50 ms at most. Those
+            that only connect or whose last run timed out do not count. It also limits how many copies of one program run at
+            once. All checks together use at most half of the process's limit of open files.
         dice: For the jitter of intervals.
 
     Raises:

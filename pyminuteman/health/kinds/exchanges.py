@@ -10,15 +10,24 @@ import os
 import re
 import socket
 import struct
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, cast
 
 import trio
 
 from pyminuteman.addresses import format_endpoint
-from pyminuteman.health.checks import OUTPUT_MAX_BYTES, CheckFailed, ConnectionRefused, _TurnedAway, connected, failure_of
+from pyminuteman.health.checks import (
+    OUTPUT_MAX_BYTES,
+    CheckFailed,
+    ConnectionRefused,
+    _TurnedAway,
+    broken_by,
+    connected,
+    failure_of,
+)
+from pyminuteman.health.dialogue import KnownTexts, converse
 from pyminuteman.health.kinds.refusals import note_refusal, note_reply, note_silence
 from pyminuteman.vips.health_check import DNS_TYPES
 
@@ -41,20 +50,30 @@ class StreamCheck:
     expect: bytes | None
 
     async def run(self) -> None:
-        async with exchange(self.address, self.port, socket.SOCK_STREAM, self.send) as sock:
-            reply = b""
-            while self.expect is not None and not (reply and self.expect in reply):
-                try:
-                    piece = await sock.recv(OUTPUT_MAX_BYTES)
-                except trio.Cancelled as cancelled:
-                    if reply:  # see attempts.attempt
-                        cancelled.add_note(_lacks(self, self.expect, reply))
-                    raise
-                if not piece and not reply:
-                    raise _TurnedAway(_lacks(self, self.expect, reply))
-                if not piece or len(reply) > OUTPUT_MAX_BYTES:
-                    raise CheckFailed(_lacks(self, self.expect, reply))
-                reply += piece
+        async with connected(self.address, self.port) as sock:
+            with _failures(self.address, self.port, socket.SOCK_STREAM):
+                await converse(self, trio.SocketStream(sock))
+
+    def message(self) -> bytes:
+        return self.send
+
+    def passes(self, reply: bytes, *, has_ended: bool) -> bool:
+        if self.expect is None:
+            return True
+        if reply and self.expect in reply:
+            return True
+        if has_ended:
+            failure = CheckFailed if reply else _TurnedAway
+            raise failure(_lacks(self, self.expect, reply))
+        return False
+
+    def lack(self, reply: bytes) -> str:
+        return _lacks(self, self.expect, reply) if reply and self.expect else ""
+
+    def known_texts(self, reply: bytes) -> KnownTexts | None:
+        if self.expect is None or self.expect not in reply:
+            return None
+        return KnownTexts(part=self.expect)
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,20 +145,27 @@ class DNSCheck:
 async def exchange(address: str, port: int, kind: socket.SocketKind, message: bytes) -> AsyncIterator[trio.socket.SocketType]:
     """A socket that has sent the message. A connected UDP socket reports ICMP errors when it is read (udp(7))."""
     async with connected(address, port, kind) as sock:
-        try:
+        with _failures(address, port, kind):
             if kind == socket.SOCK_DGRAM:
                 await sock.send(message)
             else:
                 await trio.SocketStream(sock).send_all(message)
             yield sock
-        except trio.BrokenResourceError:
-            raise _TurnedAway(f"{format_endpoint(address, port)}: the connection broke") from None
-        except ConnectionResetError as error:  # the server had accepted it, so this is no refusal
-            raise _TurnedAway(f"{format_endpoint(address, port)}: {error.strerror}") from None
-        except OSError as error:
-            if kind == socket.SOCK_DGRAM and isinstance(error, ConnectionRefusedError):
-                note_refusal(address, port)
-            raise failure_of(error, address, port) from None
+
+
+@contextmanager
+def _failures(address: str, port: int, kind: socket.SocketKind) -> Iterator[None]:
+    """Turn the errors of a connected socket into those of a check."""
+    try:
+        yield
+    except trio.BrokenResourceError as error:
+        raise broken_by(cast("OSError", error.__cause__), address, port) from None  # a SocketStream gives the socket's error
+    except OSError as error:
+        if kind == socket.SOCK_STREAM:
+            raise broken_by(error, address, port) from None
+        if isinstance(error, ConnectionRefusedError):
+            note_refusal(address, port)
+        raise failure_of(error, address, port) from None
 
 
 def _lacks(check: StreamCheck | DatagramCheck, expected: bytes, reply: bytes) -> str:

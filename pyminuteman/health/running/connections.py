@@ -1,4 +1,4 @@
-"""Hands the checks that only connect to C (``csrc/health/pmm_checks.h``), and translates what comes back. Times are trio's."""
+"""Hands the checks over plain TCP to C (``csrc/health/pmm_checks.h``), and takes its news. Times are trio's."""
 
 from __future__ import annotations
 
@@ -14,19 +14,24 @@ import trio
 
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.health._native import ffi, lib
-from pyminuteman.health.checks import Check, ConnectionRefused, TCPCheck, _connected_to_itself, failure_of
+from pyminuteman.health.checks import Check, HTTPCheck, TCPCheck
+from pyminuteman.health.dialogue import KnownTexts
+from pyminuteman.health.kinds.exchanges import StreamCheck
 from pyminuteman.health.kinds.wrapped import unwrapped
 from pyminuteman.health.results import Result
-from pyminuteman.health.running.attempts import Attempt, failed, timed_out
+from pyminuteman.health.running.attempts import Attempt
+from pyminuteman.health.running.outcomes import PlainCheck, of_connection, of_reply
 
 T = TypeVar("T", bound=Hashable)
 
-_RUN: Final = TCPCheck.run
+_RUNS: Final = TCPCheck.run, HTTPCheck.run, StreamCheck.run
 _COUNTERS: Final = {Result.PASSED: 0, Result.SILENT: 1, Result.FAILED: 2, Result.REFUSED: 2}
 _SLACK_SECONDS: Final = 0.025
 _SLACK_FRACTION: Final = 0.25
 """A run that is longer or shorter than the last by more than both of these is news: probes are timed by the round trip, and a
 timeout that comes late may be a stall of this process."""
+_LINGER_SECONDS: Final = 0.05
+"""How long an HTTP server gets to finish its answer and close the connection, after its status line has decided."""
 
 
 class News(NamedTuple):
@@ -34,12 +39,13 @@ class News(NamedTuple):
 
     last: Attempt
     outcome: int
-    """As C has it."""
+    """What C must expect so that the same result is no news."""
     delay_seconds: float
     """How long after its time it started."""
     ended_at: float
     passes_before: int = 0
     """The :class:`FirstPasses` that were no news."""
+    known: KnownTexts | None = None
 
 
 class Routine(NamedTuple):
@@ -60,7 +66,7 @@ class FirstPasses(NamedTuple):
 
 
 class Counts(NamedTuple):
-    """The repeats that were no news, by result, and the checks that run and that wait for a descriptor."""
+    """The repeats that were no news, by result, and the checks that run and that wait for room."""
 
     passed: int = 0
     silent: int = 0
@@ -70,23 +76,39 @@ class Counts(NamedTuple):
 
 
 class _Entry(Generic[T]):
-    __slots__ = ("check", "id", "key", "repeated", "timeout_seconds")
+    __slots__ = ("check", "id", "key", "repeated", "routine", "timeout_seconds")
 
-    def __init__(self, number: int, key: T, check: TCPCheck, timeout_seconds: float) -> None:
+    def __init__(self, number: int, key: T, check: PlainCheck, timeout_seconds: float) -> None:
         self.id = number
         self.key = key
         self.check = check
         self.timeout_seconds = timeout_seconds
+        self.routine: Routine | None = None
+        """The routine, if C cannot tell which replies follow it."""
         self.repeated = 0.0
         """The last repeat that Python has read, by the clock of C."""
 
+    def goes_on_as_before(self, last: Attempt, delay_seconds: float) -> bool:
+        if self.routine is None or delay_seconds > self.routine.delay_max_seconds:
+            return False
+        before = self.routine.news.last
+        return (last.result, last.reason, last.obstacle) == (before.result, before.reason, before.obstacle)
+
+
+def plain_check(check: Check) -> PlainCheck | None:
+    """The check, if C can make it. A subclass or a test may have replaced its ``run``."""
+    check = unwrapped(check)
+    if not isinstance(check, PlainCheck) or type(check).run not in _RUNS:
+        return None
+    if isinstance(check, HTTPCheck) and check.tls is not None:
+        return None
+    return check
+
 
 def plain_connection(check: Check) -> TCPCheck | None:
-    """The connection to make, if the check does nothing else. A subclass or a test may have replaced its ``run``."""
-    check = unwrapped(check)
-    if isinstance(check, TCPCheck) and type(check).run is _RUN:
-        return check
-    return None
+    """The connection to make, if the check does nothing else."""
+    plain = plain_check(check)
+    return plain if isinstance(plain, TCPCheck) else None
 
 
 class Connections(Generic[T]):
@@ -97,11 +119,13 @@ class Connections(Generic[T]):
 
     Attributes:
         descriptors: How many checks may run at once.
+        places: How many checks may hold a place (:mod:`pyminuteman.health.running.turns`).
     """
 
     def __init__(self, descriptors: int, *, in_thread: bool = False, seed: int = 0) -> None:
         self.descriptors = descriptors
-        self._descriptors_in_c = 0
+        self.places = 1
+        self._limits_in_c = 0, 0
         self._in_thread = in_thread
         self._seed = seed
         self._owner: Any = None
@@ -117,6 +141,9 @@ class Connections(Generic[T]):
         self._by_id: list[_Entry[T] | None] = []
         self._free_ids: list[int] = []
         self._orders: dict[int, tuple[object, ...]] = {}
+        self._unchanged: list[int] = []
+        """The checks whose replies were no news."""
+        self._replies: Any = None
         self._offset_of_orders: float | None = None
         """The clocks are read once for all orders of a batch."""
 
@@ -129,14 +156,15 @@ class Connections(Generic[T]):
     def order(
         self,
         key: T,
-        check: TCPCheck,
+        check: PlainCheck,
         timeout_seconds: float,
         *,
         due: float,
         was_silent: bool = False,
         routine: Routine | FirstPasses | None = None,
+        place_seconds: float = 0.0,
     ) -> None:
-        """Have a check made at that time, in place of the one that this key has.
+        """Have a check made at that time, instead of the one that this key has. One that only connects needs no place.
 
         Raises:
             OSError: No thread or descriptor is available.
@@ -149,12 +177,17 @@ class Connections(Generic[T]):
             self._free_ids.append(len(self._by_id))
             self._by_id.append(None)
         number = self._free_ids.pop()
-        self._entries[key] = self._by_id[number] = _Entry(number, key, check, timeout_seconds)
+        self._entries[key] = self._by_id[number] = entry = _Entry(number, key, check, timeout_seconds)
+        if isinstance(routine, Routine) and routine.news.outcome == lib.PMM_GOING_ON:
+            entry.routine = routine
         is_ipv6 = ":" in check.address  # a check's address is valid
-        place = check.port, is_ipv6, check.half_open, inet_pton(IPV6 if is_ipv6 else IPV4, check.address)
+        is_half_open = isinstance(check, TCPCheck) and check.half_open
+        where = check.port, is_ipv6, is_half_open, inet_pton(IPV6 if is_ipv6 else IPV4, check.address)
         if self._offset_of_orders is None:
             self._offset_of_orders = self._offset()
-        self._orders[number] = number, *place, was_silent, due - self._offset_of_orders, timeout_seconds, _for_c(routine)
+        times = due - self._offset_of_orders, timeout_seconds
+        dialogue = () if isinstance(check, TCPCheck) else _dialogue(check, routine, place_seconds)
+        self._orders[number] = number, *where, was_silent, *times, _for_c(routine), dialogue
 
     def cancel(self, key: T) -> None:
         """End a check without news, if there is one."""
@@ -169,11 +202,15 @@ class Connections(Generic[T]):
         self._offset_of_orders = None
         if self._checks is None:
             return
-        if not self._orders and self._descriptors_in_c == self.descriptors:
+        if self._unchanged:  # first, because an order may give one of these ids to another check
+            unchanged, self._unchanged = self._unchanged, []
+            lib.pmm_checks_repeat(self._checks, unchanged, len(unchanged))
+        limits = self.descriptors, self.places
+        if not self._orders and self._limits_in_c == limits:
             return
-        self._descriptors_in_c = self.descriptors
+        self._limits_in_c = limits
         orders, self._orders = list(self._orders.values()), {}
-        status = lib.pmm_checks_order(self._checks, ffi.new("struct pmm_order[]", orders), len(orders), self.descriptors)
+        status = lib.pmm_checks_order(self._checks, ffi.new("struct pmm_order[]", orders), len(orders), *limits)
         if status:
             raise OSError(-status, f"cannot schedule health checks: {os.strerror(-status)}")
 
@@ -193,19 +230,36 @@ class Connections(Generic[T]):
         """The oldest news. Each of these checks is over, and needs a new order."""
         self.flush()  # or the news could be of a check whose id another one has by now
         room = ffi.new("struct pmm_result[]", limit)
-        count = lib.pmm_checks_take(self._checks, room, limit)
-        offset = self._offset()
-        results = [
-            (self._by_id[result.id], result.outcome, result.delay, result.took, result.ended, result.counted)
-            for result in room[0:count]
-        ]
-        for entry, outcome, delay, took, ended, counted in results:
+        count = lib.pmm_checks_take(self._checks, room, limit, self._replies)
+        offset, replies, end = self._offset(), ffi.buffer(self._replies), 0
+        for entry, result in [(self._by_id[result.id], result) for result in room[0:count]]:
             assert entry is not None, "C has no news of a check that was cancelled"
+            start, end = end, end + result.reply_size
             if self._entries.get(entry.key) != entry:
                 continue  # the caller has cancelled it because of the news before
-            self.cancel(entry.key)
-            last = _attempt(entry.check, entry.timeout_seconds, outcome, took)
-            yield entry.key, News(last, outcome, delay, ended + offset, counted)
+            news = self._news(entry, result, replies[start:end], offset)
+            if news is not None:
+                self.cancel(entry.key)
+                yield entry.key, news
+
+    def _news(self, entry: _Entry[T], result: Any, reply: bytes, offset: float) -> News | None:
+        """None if the check goes on, or repeats."""
+        check, outcome, known = entry.check, result.outcome, None
+        last = None if isinstance(check, TCPCheck) else of_reply(check, reply, outcome, result.replied)
+        if last is None and outcome == lib.PMM_GOING_ON:
+            return None
+        if last is None:
+            last = of_connection(check, reply, outcome, result.took, entry.timeout_seconds)
+            if reply:
+                outcome = lib.PMM_GOING_ON  # C must not take a run without any reply for this one
+        elif reply and not isinstance(check, TCPCheck):
+            if entry.goes_on_as_before(last, result.delay):
+                self._unchanged.append(entry.id)
+                return None
+            known = check.known_texts(reply)
+            outcome = lib.PMM_GOING_ON if known is None else lib.PMM_KNOWN
+        ended_at = result.ended - result.took + last.took_seconds + offset
+        return News(last, outcome, result.delay, ended_at, result.counted, known)
 
     def repeats(self, key: T | None = None) -> Iterator[tuple[T, float, float]]:
         """The checks that have repeated since they were last asked for, each with its end and its length. None asks for all."""
@@ -245,6 +299,7 @@ class Connections(Generic[T]):
         status = -EBADF if self._is_closed else lib.pmm_checks_new(out, self._in_thread, self._seed)
         if status:
             raise OSError(-status, os.strerror(-status))
+        self._replies = ffi.new("char[]", lib.PMM_REPLY_MAX)
         self._checks = out[0]
         self._descriptor = lib.pmm_checks_descriptor(self._checks)
         self._now = trio.lowlevel.current_clock().current_time
@@ -283,23 +338,18 @@ def _for_c(routine: Routine | FirstPasses | None) -> tuple[float, ...]:
         return ()  # a fault of this host is always news, because the status reports it only while it has signs of it
     last = routine.news.last
     slack = max(_SLACK_SECONDS, last.took_seconds * _SLACK_FRACTION)
+    if routine.news.known is not None:
+        slack = inf  # nothing is timed by how long a server's program takes
     lengths = last.took_seconds - slack, last.took_seconds + slack
     expected = routine.news.outcome, _COUNTERS[routine.news.last.result]
     return routine.interval_seconds, routine.jitter, *lengths, routine.delay_max_seconds, *expected
 
 
-def _attempt(check: TCPCheck, timeout_seconds: float, outcome: int, took_seconds: float) -> Attempt:
-    if outcome == lib.PMM_CONNECTED:
-        return Attempt(Result.PASSED, "", took_seconds)
-    if outcome == lib.PMM_NO_ANSWER:
-        return timed_out(timeout_seconds, took_seconds)
-    if outcome == lib.PMM_ITSELF:
-        return failed(_connected_to_itself(check.address, check.port), took_seconds)
-    code = outcome & ~lib.PMM_NOT_MADE
-    error = OSError(code, os.strerror(code))
-    if outcome & lib.PMM_NOT_MADE:
-        return failed(error, took_seconds)
-    failure = failure_of(error, check.address, check.port)
-    if check.refusal_passes and isinstance(failure, ConnectionRefused):
-        return Attempt(Result.PASSED, "", took_seconds)
-    return failed(failure, took_seconds)
+def _dialogue(
+    check: HTTPCheck | StreamCheck, routine: Routine | FirstPasses | None, place_seconds: float
+) -> tuple[object, ...]:
+    known = routine.news.known if isinstance(routine, Routine) else None
+    texts = check.message(), *(known or KnownTexts())
+    awaits_reply = not check.passes(b"", has_ended=False)
+    linger_seconds = _LINGER_SECONDS if isinstance(check, HTTPCheck) else 0.0  # only its request asks the server to close
+    return ffi.from_buffer(b"".join(texts)), *map(len, texts), awaits_reply, linger_seconds, place_seconds

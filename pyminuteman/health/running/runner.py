@@ -1,4 +1,4 @@
-"""Runs checks once, with deadlines: C makes those that only connect, and any other has a task while it runs."""
+"""Runs checks once, with deadlines. C makes those that only connect, and any other has a task while it runs."""
 
 from __future__ import annotations
 

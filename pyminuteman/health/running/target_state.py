@@ -9,11 +9,11 @@ from random import Random
 from typing import Generic, TypeVar
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.health.checks import Check
+from pyminuteman.health.checks import Check, TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, PacedPolicy
 from pyminuteman.health.results import Obstacle, Result
 from pyminuteman.health.running.attempts import Attempt
-from pyminuteman.health.running.connections import FirstPasses, plain_connection
+from pyminuteman.health.running.connections import FirstPasses, plain_check
 from pyminuteman.health.running.owners import owner_of
 from pyminuteman.health.running.turns import Need, Owner
 
@@ -61,16 +61,16 @@ class TargetState(Generic[K]):
     """One target of a monitor.
 
     Attributes:
-        connection: The connection to make, if the check does nothing else.
+        plain: The check, if C can make it.
         was_silent: Whether its last run timed out.
     """
 
-    __slots__ = ("_owner", "connection", "due", "health", "hysteresis", "key", "started_at", "target", "was_silent")
+    __slots__ = ("_owner", "due", "health", "hysteresis", "key", "plain", "started_at", "target", "was_silent")
 
     def __init__(self, key: K, target: Target, rng: Random, now: float, health: Health) -> None:
         self.key = key
         self.target = target
-        self.connection = plain_connection(target.check)
+        self.plain = plain_check(target.check)
         self.was_silent = False
         self.due = self.started_at = inf
         self.health = health
@@ -86,8 +86,13 @@ class TargetState(Generic[K]):
         return self._owner._replace(need=Need.SPARE_DESCRIPTOR) if self.was_silent else self._owner
 
     @property
-    def descriptors_in_python(self) -> int:
-        return self.owner.descriptors if self.connection is None else 0
+    def only_connects(self) -> bool:
+        return isinstance(self.plain, TCPCheck)
+
+    @property
+    def places_an_hour(self) -> int:
+        """How often it needs a place."""
+        return 0 if self.only_connects else round(3600 / self.target.policy.interval_seconds)
 
     def first_passes(self) -> FirstPasses | None:
         """The passes of a new check that cannot decide anything yet, so that C may count them."""

@@ -1,8 +1,8 @@
 """Decides which of the checks that are due may start, so that nobody's hanging checks delay another's. Pure.
 
-``csrc/health/pmm_agenda.c`` follows the same rules for the checks that only connect.
+``csrc/health/pmm_agenda.c`` follows the same rules for the checks over plain TCP.
 
-1. There are ``concurrency`` places. A check gives up its place when it ends, or after :data:`PLACE_SECONDS`.
+1. There are ``concurrency`` places. A check gives up its place when it ends, or after :func:`place_seconds`.
 2. A check that only connects needs no place, and neither does one whose last run timed out. Both do little but wait.
 3. A check holds descriptors until it ends. Those whose last run timed out get at most half of them.
 4. An owner starts no check while it holds as many descriptors as are still free, so it never gets more than half of them.
@@ -21,7 +21,9 @@ from typing import Final, Generic, NamedTuple, TypeVar
 T = TypeVar("T", bound=Hashable)
 
 PLACE_SECONDS: Final = 0.05
-"""With 64 places, 1,280 hanging checks can start in a second. One core cannot make many more HTTP requests anyway."""
+"""With 64 places, 1,280 hanging checks can start in a second. Python cannot make many more on one core anyway."""
+_CHECKS_AN_HOUR_AT_FULL_TIME: Final = 500 * 3600
+"""So many slow checks hold 25 of the 64 places."""
 _COMMAND_DESCRIPTORS: Final = 3
 _PROBE_DESCRIPTORS: Final = 512
 _DESCRIPTORS_MAX: Final = 16_384
@@ -34,6 +36,26 @@ def descriptor_budget(open_files_max: int) -> int:
         return _DESCRIPTORS_MAX
     half = (open_files_max - _PROBE_DESCRIPTORS) // 2
     return min(_DESCRIPTORS_MAX, max(half, open_files_max // 4))
+
+
+def place_seconds(checks_an_hour: int, *, is_confirmed: bool) -> float:
+    """For how long a check in C may hold its place, if so many are due there.
+
+    C can make far more checks than would get a place. Those with a verdict are spread over their interval already, so they
+    leave sooner. A node's first checks all come at once, and do not.
+    """
+    if is_confirmed and checks_an_hour > _CHECKS_AN_HOUR_AT_FULL_TIME:
+        return PLACE_SECONDS * _CHECKS_AN_HOUR_AT_FULL_TIME / checks_an_hour
+    return PLACE_SECONDS
+
+
+def share_of_places(concurrency: int, checks_an_hour: int, of_others: int) -> int:
+    """The places for the checks in C, or for those in Python. Each side gets its part by its checks, and an eighth at least."""
+    if not checks_an_hour or not of_others:
+        return concurrency
+    least = concurrency // 8
+    part = concurrency * checks_an_hour // (checks_an_hour + of_others)
+    return max(1, min(max(least, part), concurrency - least))
 
 
 def share(budget: int, wanted_by_others: int) -> int:
@@ -73,7 +95,7 @@ class Turns(Generic[T]):
         self.running: dict[T, Owner] = {}
         self.waiting: dict[T, float] = {}
         """Since when each one waits."""
-        self._concurrency = concurrency
+        self._concurrency = self._places_max = concurrency
         self._descriptors = self._free = descriptors
         self._spare = descriptors // 2
         self._places: OrderedDict[T, float] = OrderedDict()
@@ -88,6 +110,11 @@ class Turns(Generic[T]):
         """When :meth:`take` may find a check even if none ends."""
         times = (self._room_at(next(iter(owners))) for owners in self._rounds.values() if owners)
         return min(times, default=inf)
+
+    def limit_places(self, places: int) -> None:
+        self._places_max = places
+        while len(self._places) > places:
+            self._places.popitem(last=False)
 
     def resize(self, descriptors: int) -> None:
         """Change how many descriptors there are. The checks that run keep theirs."""
@@ -143,7 +170,7 @@ class Turns(Generic[T]):
         if owner.need is Need.SPARE_DESCRIPTOR:
             self._spare -= owner.descriptors
         if owner.need is Need.PLACE:
-            if len(self._places) == self._concurrency:
+            if len(self._places) == self._places_max:
                 self._places.popitem(last=False)  # its time is over, or this check would not have been allowed
             self._places[check] = now + PLACE_SECONDS
 
@@ -176,6 +203,6 @@ class Turns(Generic[T]):
     def _room_at(self, owner: Owner) -> float:
         if self._room(owner) <= 0:  # a command may overdraw by two, or it could wait for ever behind smaller checks
             return inf
-        if owner.need is Need.PLACE and len(self._places) == self._concurrency:
+        if owner.need is Need.PLACE and len(self._places) == self._places_max:
             return next(iter(self._places.values()))
         return -inf

@@ -21,7 +21,7 @@ import pytest
 import trio
 
 from pyminuteman.health._native import ffi, lib
-from pyminuteman.health.checks import HTTPCheck, TCPCheck
+from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Monitor, Target, open_monitor
 from pyminuteman.health.results import Result
@@ -281,7 +281,7 @@ async def test_checks_in_c_keep_all_descriptors_until_python_needs_some() -> Non
         async with open_monitor() as monitor:
             monitor.watch({"one": syn(closed), "two": syn(closed)})
             assert monitor._connections.descriptors == monitor._budget
-            monitor.watch({"one": syn(closed), "two": Target(HTTPCheck(address=closed[0], port=closed[1]), OFTEN)})
+            monitor.watch({"one": syn(closed), "two": Target(Slow(*closed), OFTEN)})
             assert monitor._connections.descriptors == monitor._budget - 2
 
 
@@ -402,4 +402,4 @@ async def test_an_order_that_would_reach_outside_of_an_array_is_refused(order) -
     out = ffi.new("struct pmm_checks **")
     assert lib.pmm_checks_new(out, 0, 1) == 0
     with ffi.gc(out[0], lib.pmm_checks_free) as checks:
-        assert lib.pmm_checks_order(checks, ffi.new("struct pmm_order *", {"port": 1, **order}), 1, 8) == -22
+        assert lib.pmm_checks_order(checks, ffi.new("struct pmm_order *", {"port": 1, **order}), 1, 8, 8) == -22
