@@ -16,8 +16,9 @@
 /* Checks start at multiples of a tick, since waking up costs more than a check does. */
 static const double TICK_SECONDS = 0.05, SHORT_TICK_SECONDS = 0.005;
 static const double SHORT_PAUSE_SECONDS = 0.4; /* below this, the longer tick would shorten a pause too much */
-/* For the same reason, replies that are likely to change nothing wait so long for others before the caller is woken. */
-static const double BATCH_SECONDS = 0.02;
+static const double PLACE_TICK_SECONDS = 0.01; /* a server's program answers such a check, and must not get bunches of them */
+/* Replies that look as usual wait for others before the caller is woken: so long, and at most this part of their interval. */
+static const double BATCH_SECONDS = 0.05, BATCH_FRACTION = 0.1;
 enum {
 	UNREAD_MAX = 16 << 20, /* no check starts while the replies that the caller has not taken have more bytes */
 	STEP_MAX = 64, /* the answers, and the timers, of one step. This bounds how long a caller waits for the lock. */
@@ -73,16 +74,23 @@ static void withdraw_news(struct pmm_checks *c, struct pmm_check *check)
 	check->unread = 0;
 }
 
+static double patience(const struct pmm_check *check)
+{
+	if (check->order.routine.outcome != PMM_GOING_ON)
+		return 0;
+	if (!check->talk.has_texts && check->result.outcome != PMM_GOING_ON)
+		return 0;
+	return fmin(BATCH_SECONDS, check->order.routine.interval * BATCH_FRACTION);
+}
+
 static void announce(struct pmm_checks *c, struct pmm_check *check)
 {
-	bool can_wait = check->order.routine.outcome == PMM_GOING_ON && check->talk.size;
-
 	c->unread += check->talk.size - check->unread;
 	check->unread = check->talk.size;
 	if (pmm_link_is_alone(&check->link))
 		pmm_link_append(&c->news, &check->link);
 	if (c->has_thread)
-		c->ring_at = fmin(c->ring_at, check->result.ended + (can_wait ? BATCH_SECONDS : 0));
+		c->ring_at = fmin(c->ring_at, check->result.ended + patience(check));
 }
 
 static void ring(struct pmm_checks *c)
@@ -98,10 +106,10 @@ static void ring(struct pmm_checks *c)
 /* The time is rounded down, so that a failure is never noticed later than the interval says. */
 static void plan(struct pmm_checks *c, struct pmm_check *check, double due, double now)
 {
-	/* A server's program must accept each check that needs a place, so those are not bunched. */
-	bool is_short = due - now < SHORT_PAUSE_SECONDS || check->order.dialogue.place > 0;
-	double tick = is_short ? SHORT_TICK_SECONDS : TICK_SECONDS;
+	double tick = check->order.dialogue.place > 0 ? PLACE_TICK_SECONDS : TICK_SECONDS;
 
+	if (due - now < SHORT_PAUSE_SECONDS)
+		tick = SHORT_TICK_SECONDS;
 	check->order.due = fmin(due, floor(due / tick) * tick);
 	pmm_agenda_set_timer(&c->agenda, check, check->order.due);
 }

@@ -22,7 +22,7 @@ enum pmm_outcome {
 	PMM_CONNECTED = 0,
 	PMM_NO_ANSWER = -1,  /* within the order's timeout */
 	PMM_ITSELF = -2,     /* the socket was connected to itself, so nothing listens */
-	PMM_KNOWN = -3,      /* the reply has the order's known texts */
+	PMM_KNOWN = -3,      /* the reply has the order's texts. It comes only if the routine expects it. */
 	PMM_ENDED = -4,      /* the server has closed the connection, or the reply has PMM_REPLY_MAX bytes */
 	PMM_GOING_ON = -5,   /* more of the reply has come. A routine that expects this leaves each reply to the caller. */
 	PMM_BROKEN = 32768,  /* added to the errno of send(2) or recv(2) */
@@ -46,11 +46,12 @@ struct pmm_routine {
 struct pmm_dialogue {
 	const char *texts;     /* these three in a row, which are copied: */
 	uint32_t message_size; /* what to send */
-	uint32_t start_size;   /* a reply is known if it starts with this, */
-	uint32_t part_size;    /* and contains this */
+	uint32_t start_size;   /* what the usual reply starts with */
+	uint32_t part_size;    /* what it contains */
 	uint8_t awaits_reply;
 	double linger; /* how long to wait after a known reply for the server to close the connection */
 	double place;  /* for how long the check holds a place; 0 if it needs none */
+	uint8_t resets; /* whether it answers with a reset once the server has closed the connection */
 };
 
 /* Replaces the check with this id, whether it waits, runs or has news that is not yet taken. */

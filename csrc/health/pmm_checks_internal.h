@@ -41,7 +41,8 @@ static inline void pmm_link_append(struct pmm_link *list, struct pmm_link *link)
 
 /* How far one run of a check has got with its dialogue. */
 struct pmm_talk {
-	bool is_connected, is_known;
+	bool is_connected, has_texts, is_closed_by_server;
+	bool is_known; /* it has the texts, and the routine says that this is enough */
 	uint32_t sent;
 	char *reply;
 	uint32_t size, room;

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 static const int ON = 1, OFF = 0;
+static const struct linger RESET = { .l_onoff = 1, .l_linger = 0 };
 
 union address {
 	struct sockaddr any;
@@ -69,14 +70,12 @@ static int send_message(struct pmm_check *check)
 	return *sent < dialogue->message_size || dialogue->awaits_reply ? EALREADY : PMM_CONNECTED;
 }
 
-static bool is_known(const struct pmm_check *check)
+static bool has_texts(const struct pmm_check *check)
 {
 	const struct pmm_dialogue *dialogue = &check->order.dialogue;
 	const struct pmm_talk *talk = &check->talk;
 	const char *start = check->texts + dialogue->message_size, *part = start + dialogue->start_size;
 
-	if (check->order.routine.outcome != PMM_KNOWN)
-		return false;
 	if (talk->size < dialogue->start_size || memcmp(talk->reply, start, dialogue->start_size))
 		return false;
 	return memmem(talk->reply, talk->size, part, dialogue->part_size);
@@ -94,7 +93,7 @@ static int make_room(struct pmm_talk *talk)
 	return 0;
 }
 
-/* Reads all that has come, unless less of it is known already. */
+/* Reads all that has come, but of a known reply only the beginning. */
 static int receive_reply(struct pmm_check *check)
 {
 	struct pmm_talk *talk = &check->talk;
@@ -107,13 +106,15 @@ static int receive_reply(struct pmm_check *check)
 		count = recv(check->socket, talk->reply + talk->size, talk->room - talk->size, 0);
 		if (count < 0)
 			return errno == EAGAIN ? outcome : PMM_BROKEN + errno;
+		talk->is_closed_by_server = !count;
 		if (!count)
 			return PMM_ENDED;
 		talk->size += (uint32_t)count;
-		talk->is_known = is_known(check);
+		talk->has_texts = has_texts(check);
+		talk->is_known = talk->has_texts && check->order.routine.outcome == PMM_KNOWN;
 		if (talk->size == PMM_REPLY_MAX)
 			return PMM_ENDED;
-		if (talk->is_known || talk->size < talk->room)
+		if (talk->is_known && talk->size >= PMM_SHORT_REPLY)
 			return PMM_GOING_ON;
 	}
 }
@@ -144,7 +145,6 @@ void pmm_connect_drop_reply(struct pmm_check *check)
 
 static int open_socket(struct pmm_check *check, struct pmm_spare *spare)
 {
-	static const struct linger reset = { .l_onoff = 1, .l_linger = 0 };
 	const struct pmm_order *order = &check->order;
 
 	if (spare->socket >= 0 && order->is_half_open && spare->is_ipv6 == order->is_ipv6) {
@@ -156,7 +156,7 @@ static int open_socket(struct pmm_check *check, struct pmm_spare *spare)
 	check->socket = socket(order->is_ipv6 ? AF_INET6 : AF_INET, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
 	if (check->socket < 0 || setsockopt(check->socket, SOL_SOCKET, SO_REUSEADDR, &ON, sizeof(ON)))
 		return -1;
-	return order->is_half_open ? setsockopt(check->socket, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)) : 0;
+	return order->is_half_open ? setsockopt(check->socket, SOL_SOCKET, SO_LINGER, &RESET, sizeof(RESET)) : 0;
 }
 
 int pmm_connect_begin(struct pmm_check *check, struct pmm_spare *spare)
@@ -183,6 +183,8 @@ void pmm_connect_end(struct pmm_check *check, struct pmm_spare *spare)
 	union address to = address_of(&check->order);
 	bool is_reusable = check->order.is_half_open && check->socket >= 0;
 
+	if (check->order.dialogue.resets && check->talk.is_closed_by_server)
+		setsockopt(check->socket, SOL_SOCKET, SO_LINGER, &RESET, sizeof(RESET));
 	/* This is done before closing too: a child process that is about to call exec may have a copy of the socket. */
 	if (is_reusable && connect(check->socket, &nowhere, sizeof(nowhere)))
 		is_reusable = false;

@@ -11,10 +11,12 @@ REPLY_MAX_BYTES: Final = 131072
 
 
 class KnownTexts(NamedTuple):
-    """Every reply that starts with the one and contains the other has the same result, for the same reason."""
+    """What a reply starts with and contains, if it has the same result as the last one."""
 
     start: bytes = b""
     part: bytes = b""
+    are_proof: bool = False
+    """Whether every reply with them has that result, for the same reason. Otherwise each one must be judged."""
 
 
 class Dialogue(Protocol):
@@ -32,8 +34,8 @@ class Dialogue(Protocol):
     def lack(self, reply: bytes) -> str:
         """What to say of the reply so far if the time runs out. Empty if it counts as no answer."""
 
-    def known_texts(self, reply: bytes) -> KnownTexts | None:
-        """What has decided this reply. None if no such texts prove the result of another one."""
+    def known_texts(self, reply: bytes) -> KnownTexts:
+        """The texts that have decided this reply, as far as there are any."""
 
 
 async def converse(check: Dialogue, stream: trio.abc.Stream) -> None:

@@ -35,7 +35,7 @@ from pyminuteman.health.running.lateness import Lateness, delay_max
 from pyminuteman.health.running.runner import BATCH, Runner
 from pyminuteman.health.running.target_state import Health, Target, TargetState
 from pyminuteman.health.running.timetable import Timetable
-from pyminuteman.health.running.turns import Turns, descriptor_budget, place_seconds, share, share_of_places
+from pyminuteman.health.running.turns import Turns, descriptor_budget, pace_of, share, share_of_places
 
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
@@ -71,7 +71,6 @@ class Monitor(Generic[K]):
         """How many places the checks of each side need in an hour."""
         self._turns: Turns[TargetState[K]] = Turns(concurrency, self._budget)
         self._connections: Connections[TargetState[K]] = Connections(self._budget, in_thread=True, seed=dice.getrandbits(32))
-        self._connections.places = concurrency
         self._runner: Runner[TargetState[K]] = Runner(self._end)
         self._lateness: Lateness[TargetState[K]] = Lateness()
         self._clock = trio.lowlevel.current_clock()
@@ -250,6 +249,7 @@ class Monitor(Generic[K]):
                 self._remove(key)
             states[key] = TargetState(key, target, self._rng, now, health or unknown[target.policy.starts_healthy])
         self._add(states)
+        self._share()
         self._hand_over()
 
     def _replace(self, watched: TargetState[K]) -> None:
@@ -315,7 +315,7 @@ class Monitor(Generic[K]):
                     due=watched.due,
                     was_silent=watched.was_silent,
                     routine=routine,
-                    place_seconds=place_seconds(self._places_in_c, is_confirmed=watched.health.confirmed),
+                    pace=pace_of(self._places_in_c, is_confirmed=watched.health.confirmed),
                 )
             except OSError:
                 pass  # there is no thread yet. The runner makes this check, or tells why it cannot.

@@ -70,10 +70,10 @@ class StreamCheck:
     def lack(self, reply: bytes) -> str:
         return _lacks(self, self.expect, reply) if reply and self.expect else ""
 
-    def known_texts(self, reply: bytes) -> KnownTexts | None:
+    def known_texts(self, reply: bytes) -> KnownTexts:
         if self.expect is None or self.expect not in reply:
-            return None
-        return KnownTexts(part=self.expect)
+            return KnownTexts()
+        return KnownTexts(part=self.expect, are_proof=True)
 
 
 @dataclass(frozen=True, slots=True)

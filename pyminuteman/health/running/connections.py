@@ -21,6 +21,7 @@ from pyminuteman.health.kinds.wrapped import unwrapped
 from pyminuteman.health.results import Result
 from pyminuteman.health.running.attempts import Attempt
 from pyminuteman.health.running.outcomes import PlainCheck, of_connection, of_reply
+from pyminuteman.health.running.turns import Pace
 
 T = TypeVar("T", bound=Hashable)
 
@@ -30,6 +31,7 @@ _SLACK_SECONDS: Final = 0.025
 _SLACK_FRACTION: Final = 0.25
 """A run that is longer or shorter than the last by more than both of these is news: probes are timed by the round trip, and a
 timeout that comes late may be a stall of this process."""
+_NO_PACE: Final = Pace(0.0, resets=False)
 _LINGER_SECONDS: Final = 0.05
 """How long an HTTP server gets to finish its answer and close the connection, after its status line has decided."""
 
@@ -45,7 +47,7 @@ class News(NamedTuple):
     ended_at: float
     passes_before: int = 0
     """The :class:`FirstPasses` that were no news."""
-    known: KnownTexts | None = None
+    known: KnownTexts = KnownTexts()
 
 
 class Routine(NamedTuple):
@@ -162,9 +164,9 @@ class Connections(Generic[T]):
         due: float,
         was_silent: bool = False,
         routine: Routine | FirstPasses | None = None,
-        place_seconds: float = 0.0,
+        pace: Pace = _NO_PACE,
     ) -> None:
-        """Have a check made at that time, instead of the one that this key has. One that only connects needs no place.
+        """Have a check made at that time, instead of the one that this key has. One that only connects has no pace.
 
         Raises:
             OSError: No thread or descriptor is available.
@@ -186,7 +188,7 @@ class Connections(Generic[T]):
         if self._offset_of_orders is None:
             self._offset_of_orders = self._offset()
         times = due - self._offset_of_orders, timeout_seconds
-        dialogue = () if isinstance(check, TCPCheck) else _dialogue(check, routine, place_seconds)
+        dialogue = () if isinstance(check, TCPCheck) else _dialogue(check, routine, pace)
         self._orders[number] = number, *where, was_silent, *times, _for_c(routine), dialogue
 
     def cancel(self, key: T) -> None:
@@ -244,7 +246,7 @@ class Connections(Generic[T]):
 
     def _news(self, entry: _Entry[T], result: Any, reply: bytes, offset: float) -> News | None:
         """None if the check goes on, or repeats."""
-        check, outcome, known = entry.check, result.outcome, None
+        check, outcome, known = entry.check, result.outcome, KnownTexts()
         last = None if isinstance(check, TCPCheck) else of_reply(check, reply, outcome, result.replied)
         if last is None and outcome == lib.PMM_GOING_ON:
             return None
@@ -257,7 +259,7 @@ class Connections(Generic[T]):
                 self._unchanged.append(entry.id)
                 return None
             known = check.known_texts(reply)
-            outcome = lib.PMM_GOING_ON if known is None else lib.PMM_KNOWN
+            outcome = lib.PMM_KNOWN if known.are_proof else lib.PMM_GOING_ON
         ended_at = result.ended - result.took + last.took_seconds + offset
         return News(last, outcome, result.delay, ended_at, result.counted, known)
 
@@ -338,18 +340,16 @@ def _for_c(routine: Routine | FirstPasses | None) -> tuple[float, ...]:
         return ()  # a fault of this host is always news, because the status reports it only while it has signs of it
     last = routine.news.last
     slack = max(_SLACK_SECONDS, last.took_seconds * _SLACK_FRACTION)
-    if routine.news.known is not None:
+    if routine.news.known.are_proof:
         slack = inf  # nothing is timed by how long a server's program takes
     lengths = last.took_seconds - slack, last.took_seconds + slack
     expected = routine.news.outcome, _COUNTERS[routine.news.last.result]
     return routine.interval_seconds, routine.jitter, *lengths, routine.delay_max_seconds, *expected
 
 
-def _dialogue(
-    check: HTTPCheck | StreamCheck, routine: Routine | FirstPasses | None, place_seconds: float
-) -> tuple[object, ...]:
-    known = routine.news.known if isinstance(routine, Routine) else None
-    texts = check.message(), *(known or KnownTexts())
+def _dialogue(check: HTTPCheck | StreamCheck, routine: Routine | FirstPasses | None, pace: Pace) -> tuple[object, ...]:
+    known = routine.news.known if isinstance(routine, Routine) else KnownTexts()
+    texts = check.message(), known.start, known.part
     awaits_reply = not check.passes(b"", has_ended=False)
     linger_seconds = _LINGER_SECONDS if isinstance(check, HTTPCheck) else 0.0  # only its request asks the server to close
-    return ffi.from_buffer(b"".join(texts)), *map(len, texts), awaits_reply, linger_seconds, place_seconds
+    return ffi.from_buffer(b"".join(texts)), *map(len, texts), awaits_reply, linger_seconds, *pace

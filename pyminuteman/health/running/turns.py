@@ -2,7 +2,7 @@
 
 ``csrc/health/pmm_agenda.c`` follows the same rules for the checks over plain TCP.
 
-1. There are ``concurrency`` places. A check gives up its place when it ends, or after :func:`place_seconds`.
+1. There are ``concurrency`` places. A check gives up its place when it ends, or after the time that its :class:`Pace` gives.
 2. A check that only connects needs no place, and neither does one whose last run timed out. Both do little but wait.
 3. A check holds descriptors until it ends. Those whose last run timed out get at most half of them.
 4. An owner starts no check while it holds as many descriptors as are still free, so it never gets more than half of them.
@@ -22,8 +22,8 @@ T = TypeVar("T", bound=Hashable)
 
 PLACE_SECONDS: Final = 0.05
 """With 64 places, 1,280 hanging checks can start in a second. Python cannot make many more on one core anyway."""
-_CHECKS_AN_HOUR_AT_FULL_TIME: Final = 500 * 3600
-"""So many slow checks hold 25 of the 64 places."""
+_MANY_AN_HOUR: Final = 500 * 3600
+"""So many checks hold 25 of the 64 places if they are slow, and leave 60,000 entries in conntrack."""
 _COMMAND_DESCRIPTORS: Final = 3
 _PROBE_DESCRIPTORS: Final = 512
 _DESCRIPTORS_MAX: Final = 16_384
@@ -38,15 +38,22 @@ def descriptor_budget(open_files_max: int) -> int:
     return min(_DESCRIPTORS_MAX, max(half, open_files_max // 4))
 
 
-def place_seconds(checks_an_hour: int, *, is_confirmed: bool) -> float:
-    """For how long a check in C may hold its place, if so many are due there.
+class Pace(NamedTuple):
+    """How a check in C spares what all checks share."""
 
-    C can make far more checks than would get a place. Those with a verdict are spread over their interval already, so they
-    leave sooner. A node's first checks all come at once, and do not.
-    """
-    if is_confirmed and checks_an_hour > _CHECKS_AN_HOUR_AT_FULL_TIME:
-        return PLACE_SECONDS * _CHECKS_AN_HOUR_AT_FULL_TIME / checks_an_hour
-    return PLACE_SECONDS
+    place_seconds: float
+    resets: bool
+    """Whether it resets a connection that the server has closed. Conntrack then keeps it for 10 s instead of 120 s."""
+
+
+def pace_of(checks_an_hour: int, *, is_confirmed: bool) -> Pace:
+    """The pace of a check in C, if so many are due there."""
+    if checks_an_hour <= _MANY_AN_HOUR:
+        return Pace(PLACE_SECONDS, resets=False)
+    if not is_confirmed:  # a node's first checks all come at once
+        return Pace(PLACE_SECONDS, resets=True)
+    # C can make far more checks than would get a place. These are spread over their interval already.
+    return Pace(PLACE_SECONDS * _MANY_AN_HOUR / checks_an_hour, resets=True)
 
 
 def share_of_places(concurrency: int, checks_an_hour: int, of_others: int) -> int:

@@ -212,6 +212,30 @@ async def test_a_server_that_writes_its_answer_in_pieces_is_not_reset(monkeypatc
 
 
 @pytest.mark.trio
+@pytest.mark.parametrize("closes_first", [True, False])
+@pytest.mark.parametrize("are_many", [True, False])
+async def test_only_many_checks_reset_and_only_what_the_server_has_closed(monkeypatch, are_many, closes_first) -> None:
+    async def serve(stream) -> None:
+        await stream.receive_some()
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, closes_first)  # the answer and the FIN are one packet
+        await stream.send_all(GOOD)
+        if closes_first:
+            await stream.send_eof()
+        try:
+            endings.append(await stream.receive_some())
+        except trio.BrokenResourceError:
+            endings.append(RESETS)
+
+    endings = []
+    if are_many:
+        monkeypatch.setattr(turns, "_MANY_AN_HOUR", 1)
+    async with serving(serve) as place, open_monitor() as monitor:
+        monitor.watch({kind: Target(make(*place), OFTEN) for kind, make in KINDS.items()})
+        await until_async(lambda: len(endings) >= 15)
+        assert set(endings) == {RESETS if are_many and closes_first else b""}
+
+
+@pytest.mark.trio
 @pytest.mark.parametrize(("in_tasks", "at_once"), [(0, 8), (40, 4)])
 @pytest.mark.parametrize("kind", KINDS)
 async def test_no_more_checks_start_than_there_are_places(monkeypatch, kind, in_tasks, at_once) -> None:
@@ -279,8 +303,8 @@ def test_a_verdict_depends_neither_on_later_bytes_nor_on_more_than_the_known_tex
         final = judge(reply, has_ended=True)
         assert final is not None
         assert {judge(reply[:size], has_ended=False) for size in range(len(reply) + 1)} <= {None, final}, reply
-        if (texts := check.known_texts(reply)) is not None:
+        if (texts := check.known_texts(reply)).are_proof:
             known[texts] = final
     assert known
-    for (start, part), final in known.items():
+    for (start, part, _), final in known.items():
         assert {judge(reply, has_ended=False) for reply in replies if reply.startswith(start) and part in reply} == {final}

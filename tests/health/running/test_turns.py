@@ -15,7 +15,7 @@ from pyminuteman.health.running.turns import (
     Owner,
     Turns,
     descriptor_budget,
-    place_seconds,
+    pace_of,
     share,
     share_of_places,
 )
@@ -138,5 +138,5 @@ def test_both_sides_get_places_and_together_no_more_than_there_are(concurrency, 
 @pytest.mark.parametrize("backends", [1000, 10_000, 100_000])
 def test_slow_servers_leave_places_for_any_number_of_checks_that_have_a_verdict(backends) -> None:
     per_second = backends / 2
-    assert per_second * place_seconds(int(per_second * 3600), is_confirmed=True) == pytest.approx(25)
-    assert place_seconds(int(per_second * 3600), is_confirmed=False) == PLACE_SECONDS
+    assert per_second * pace_of(int(per_second * 3600), is_confirmed=True).place_seconds == pytest.approx(25)
+    assert pace_of(int(per_second * 3600), is_confirmed=False).place_seconds == PLACE_SECONDS
