@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Decides which check comes next. It shares descriptors and places as health/running/turns.py does for the other kinds of check:
+ * Decides which check comes next. It shares descriptors and places as health/running/turns.py does for the other kinds of
+ * check:
  *
  * 1. Checks whose last run had no answer get at most half of the descriptors.
  * 2. An owner, which is an address and a port, starts no check while it holds as many descriptors as are still free.

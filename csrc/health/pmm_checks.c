@@ -21,7 +21,7 @@ static const double PLACE_TICK_SECONDS = 0.01; /* a server's program answers suc
 static const double BATCH_SECONDS = 0.05, BATCH_FRACTION = 0.1;
 enum {
 	UNREAD_MAX = 16 << 20, /* no check starts while the replies that the caller has not taken have more bytes */
-	STEP_MAX = 64, /* the answers, and the timers, of one step. This bounds how long a caller waits for the lock. */
+	STEP_MAX = 64,         /* the answers, and the timers, of one step. This bounds how long a caller waits for the lock. */
 	IDS_MAX = 1 << 24,
 	STACK_SIZE = 256 * 1024
 };
@@ -198,7 +198,8 @@ static void proceed(struct pmm_checks *c, struct pmm_check *check, int outcome)
 		check->result.replied = now - check->began;
 	/* Closing before the rest of a reply has come would reset the connection, and servers log that. */
 	if (talk->is_known)
-		check->deadline = talk->size < PMM_SHORT_REPLY ? fmin(check->deadline, now + check->order.dialogue.linger) : now;
+		check->deadline =
+			talk->size < PMM_SHORT_REPLY ? fmin(check->deadline, now + check->order.dialogue.linger) : now;
 	if (outcome != EALREADY && outcome != PMM_GOING_ON) {
 		conclude(c, check, outcome, now);
 	} else if (now >= check->deadline) {

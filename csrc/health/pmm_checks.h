@@ -49,8 +49,8 @@ struct pmm_dialogue {
 	uint32_t start_size;   /* what the usual reply starts with */
 	uint32_t part_size;    /* what it contains */
 	uint8_t awaits_reply;
-	double linger; /* how long to wait after a known reply for the server to close the connection */
-	double place;  /* for how long the check holds a place; 0 if it needs none */
+	double linger;  /* how long to wait after a known reply for the server to close the connection */
+	double place;   /* for how long the check holds a place; 0 if it needs none */
 	uint8_t resets; /* whether it answers with a reset once the server has closed the connection */
 };
 

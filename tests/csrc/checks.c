@@ -97,7 +97,8 @@ int main(void)
 
 			if (kinds[result->id] != ANSWERS && result->outcome != OUTCOMES[kinds[result->id]])
 				return 4;
-			if (kinds[result->id] == ANSWERS && (!result->reply_size || memcmp(replies + at, REPLY, result->reply_size)))
+			if (kinds[result->id] == ANSWERS &&
+			    (!result->reply_size || memcmp(replies + at, REPLY, result->reply_size)))
 				return 6;
 			if (result->reply_size == sizeof(REPLY) && result->outcome != PMM_KNOWN)
 				pmm_checks_repeat(checks, &result->id, 1);

@@ -24,7 +24,8 @@ static int listen_on_loopback(uint16_t *port)
 	socklen_t size = sizeof(at);
 	int server = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
 
-	if (bind(server, (struct sockaddr *)&at, size) || getsockname(server, (struct sockaddr *)&at, &size) || listen(server, 8))
+	if (bind(server, (struct sockaddr *)&at, size) || getsockname(server, (struct sockaddr *)&at, &size) ||
+	    listen(server, 8))
 		abort();
 	*port = ntohs(at.sin_port);
 	return server;
@@ -67,7 +68,8 @@ static void take(struct pmm_checks *checks, const struct pmm_order *order)
 		return;
 	if (result.reply_size > sent_size || memcmp(replies, sent, result.reply_size))
 		abort();
-	if ((result.outcome == PMM_KNOWN) != (order->routine.outcome == PMM_KNOWN && has_texts(&order->dialogue, result.reply_size)))
+	if ((result.outcome == PMM_KNOWN) !=
+	    (order->routine.outcome == PMM_KNOWN && has_texts(&order->dialogue, result.reply_size)))
 		abort();
 }
 
@@ -88,10 +90,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	if (server < 0)
 		server = listen_on_loopback(&port);
 	order.port = port;
-	order.routine = (struct pmm_routine){ data[0] & 1 ? 60 : 0, 0, -INFINITY, INFINITY, INFINITY,
-					      data[0] & 2 ? PMM_KNOWN : PMM_GOING_ON, 0, 0 };
-	order.dialogue = (struct pmm_dialogue){ (const char *)data + 4, data[1] % TEXT_MAX, data[2] % TEXT_MAX, data[3] % TEXT_MAX,
-						!(data[0] & 4), data[0] & 8 ? 60 : 0, data[0] & 16 ? 60 : 1e-9, data[0] & 32 };
+	order.routine = (struct pmm_routine){
+		data[0] & 1 ? 60 : 0, 0, -INFINITY, INFINITY, INFINITY, data[0] & 2 ? PMM_KNOWN : PMM_GOING_ON, 0, 0
+	};
+	order.dialogue = (struct pmm_dialogue){ (const char *)data + 4,   data[1] % TEXT_MAX, data[2] % TEXT_MAX,
+						data[3] % TEXT_MAX,       !(data[0] & 4),     data[0] & 8 ? 60 : 0,
+						data[0] & 16 ? 60 : 1e-9, data[0] & 32 };
 	sent_size = 0;
 	if (pmm_checks_new(&checks, 0, 1) || pmm_checks_order(checks, &order, 1, 2, 1))
 		abort();
