@@ -16,11 +16,15 @@ BALANCER, SERVER = 0, 1
 _BACKLOG = 4096
 
 
+def add_routes(hosts: ClusterNamespaces) -> None:
+    run_lines([f"route add local {BACKENDS} dev lo"], namespace=hosts.namespace(SERVER))
+    run_lines([f"route add {BACKENDS} via {hosts.address(SERVER)}"], namespace=hosts.namespace(BALANCER))
+
+
 @contextmanager
 def serving(hosts: ClusterNamespaces) -> Iterator[dict[int, socket.socket]]:
     """Yields the listeners by port. Closing a victim's listener kills that backend."""
-    run_lines([f"route add local {BACKENDS} dev lo"], namespace=hosts.namespace(SERVER))
-    run_lines([f"route add {BACKENDS} via {hosts.address(SERVER)}"], namespace=hosts.namespace(BALANCER))
+    add_routes(hosts)
     with ExitStack() as stack:
         listeners = {}
         with hosts.inside(SERVER):

@@ -10,7 +10,8 @@ from benchmarks.headline import relay
 from benchmarks.headline.kernels import TAP, Kernels, booted
 from benchmarks.hosts import VIP_PORT, vip_document
 from benchmarks.scale.backends import BALANCER
-from benchmarks.scale.plan import POLICY, VIPS, Backend, Case
+from benchmarks.scale.plan import POLICY, VIPS, WEB_NAME, WEB_PATH, Backend, Case, WebCheck
+from benchmarks.scale.web import CERTIFICATE
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.host.announcing.announcements import DEVICE
@@ -47,8 +48,9 @@ class Daemon:
             self._reader = NetlinkBackend(opener=relay.open_in_guest)
         stack.callback(self._reader.close)
 
+        check = "" if case.web_check is None else default_check(case.web_check, directory)
         (directory / "vips.toml").write_text(vips(case))
-        (directory / "config.toml").write_text(configuration(directory, str(hosts.address(BALANCER))))
+        (directory / "config.toml").write_text(configuration(directory, str(hosts.address(BALANCER))) + check)
         command = [sys.executable, "-m", relay.__name__, "pyminuteman", "run", "--config", str(directory / "config.toml")]
         with (directory / "log").open("w") as log:
             self.process = hosts.start(BALANCER, command, stdout=log, stderr=log)
@@ -80,6 +82,15 @@ def vips(case: Case) -> str:
         rows = [f'[[vip.backend]]\naddress = "{address}"\nport = {port}' for address, port in backends]
         parts.append(vip_document(vip, [], 0, _NO_SECOND_CHANCE, *rows))
     return "".join(parts)
+
+
+def default_check(check: WebCheck, directory: Path) -> str:
+    keys = {"kind": "http", "path": WEB_PATH, "host": WEB_NAME}
+    if check.expect:
+        keys["expect"] = check.expect
+    if check.is_tls:
+        keys |= {"kind": "https", "ca_file": str(directory / CERTIFICATE)}
+    return "".join(f'health.check.{key} = "{value}"\n' for key, value in keys.items())
 
 
 def configuration(directory: Path, address: str) -> str:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import socket
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from benchmarks.scale.daemon import Daemon
 from benchmarks.scale.peers import HAPROXY_OUT, KEEPALIVED_OUT, Peer, start_haproxy, start_keepalived
 from benchmarks.scale.plan import POLICY, Backend, Case
 from benchmarks.scale.usage import resident_mb, usage
+from benchmarks.scale.web import start_web_server
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 
 SETTLE_SECONDS = 30.0
@@ -33,7 +33,11 @@ def measure(case: Case) -> dict[str, Any]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minuteman-bench-")))
         hosts = stack.enter_context(ClusterNamespaces(2))
-        listeners = stack.enter_context(serving(hosts))
+        kills: Mapping[int, Callable[[], None]]
+        if case.web_check is None:
+            kills = {port: listener.close for port, listener in stack.enter_context(serving(hosts)).items()}
+        else:
+            kills = start_web_server(case.web_check, hosts, directory)
         balancer = start(case, hosts, directory, stack)
         is_settled = settle(balancer, case)
         time.sleep(WARM_UP_SECONDS)
@@ -43,14 +47,15 @@ def measure(case: Case) -> dict[str, Any]:
             found["unsettled_after_seconds"] = SETTLE_SECONDS
         found["status"] = balancer.status()
         found["misjudged"] = len(balancer.out() ^ case.failing())
-        found["notice_seconds"] = kill_victims(balancer, case.victims(), listeners)
+        found["notice_seconds"] = kill_victims(balancer, case.victims(), kills)
         require_running(balancer, directory)
         return found
 
 
 def start(case: Case, hosts: ClusterNamespaces, directory: Path, stack: ExitStack) -> Balancer:
     if case.lane == "haproxy":
-        return Peer(start_haproxy(case.table(), hosts, directory), directory / "log", HAPROXY_OUT, case)
+        process = start_haproxy(case.table(), hosts, directory, web_check=case.web_check)
+        return Peer(process, directory / "log", HAPROXY_OUT, case)
     if case.lane == "keepalived":
         return Peer(start_keepalived(case.table(), hosts, directory), directory / "log", KEEPALIVED_OUT, case)
     return Daemon(case, hosts, directory, stack)
@@ -90,7 +95,7 @@ def idle(pid: int) -> dict[str, Any]:
     }
 
 
-def kill_victims(balancer: Balancer, victims: list[Backend], listeners: Mapping[int, socket.socket]) -> list[float | None]:
+def kill_victims(balancer: Balancer, victims: list[Backend], kills: Mapping[int, Callable[[], None]]) -> list[float | None]:
     """For each victim that was in use, the seconds until it was out; None if that took longer than NOTICE_SECONDS."""
     already_out = balancer.victims_out()
     alive = [victim for victim in victims if victim not in already_out]
@@ -102,7 +107,7 @@ def kill_victims(balancer: Balancer, victims: list[Backend], listeners: Mapping[
     while alive or died_at.keys() - noticed.keys():
         if alive and time.perf_counter() >= began + pause * len(died_at):
             victim = alive.pop()
-            listeners[victim.port].close()
+            kills[victim.port]()
             died_at[victim] = time.perf_counter()
         time.sleep(POLL_SECONDS)
         for victim in balancer.victims_out() & died_at.keys():

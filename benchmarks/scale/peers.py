@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.hosts import VIP_PORT
 from benchmarks.scale.backends import BALANCER
-from benchmarks.scale.plan import POLICY, Backend, Case, Table
+from benchmarks.scale.plan import POLICY, WEB_NAME, WEB_PATH, Backend, Case, Table, WebCheck
+from benchmarks.scale.web import CERTIFICATE
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 
 HAPROXY_OUT = re.compile(r"Server \S+/([\d.]+)_(\d+) is DOWN")
@@ -43,8 +45,11 @@ class Peer:
         return None
 
 
-def start_haproxy(table: Table, hosts: ClusterNamespaces, directory: Path, *, checked: bool = True) -> subprocess.Popen[bytes]:
-    (directory / "haproxy.cfg").write_text(haproxy(table, checked=checked))
+def start_haproxy(
+    table: Table, hosts: ClusterNamespaces, directory: Path, *, checked: bool = True, web_check: WebCheck | None = None
+) -> subprocess.Popen[bytes]:
+    options = [] if web_check is None else _web_options(web_check, directory)
+    (directory / "haproxy.cfg").write_text(haproxy(table, checked=checked, options=options))
     with (directory / "log").open("w") as log:
         return hosts.start(BALANCER, ["haproxy", "-db", "-f", str(directory / "haproxy.cfg")], stdout=log, stderr=log)
 
@@ -69,7 +74,16 @@ def added_by_keepalived(directory: Path) -> int:
     return (directory / "added").stat().st_size
 
 
-def haproxy(table: Table, *, checked: bool) -> str:
+def _web_options(check: WebCheck, directory: Path) -> list[str]:
+    lines = [f"option httpchk GET {WEB_PATH}"]
+    if check.expect:
+        lines.append(f"http-check expect string {check.expect}")
+    if check.is_tls:
+        lines.append(f"default-server check-ssl verify required ca-file {directory / CERTIFICATE} verifyhost {WEB_NAME}")
+    return lines
+
+
+def haproxy(table: Table, *, checked: bool, options: Sequence[str] = ()) -> str:
     lines = [
         "global",
         "  nbthread 1",
@@ -81,6 +95,7 @@ def haproxy(table: Table, *, checked: bool) -> str:
         f"  timeout check {_ms(POLICY.timeout_seconds)}",
         "  timeout client 1h",
         "  timeout server 1h",
+        *(f"  {option}" for option in options),
     ]
     if checked:
         lines += [

@@ -30,6 +30,7 @@ HEADING = (
     "balancer",
     "backends",
     "idle, % of a core",
+    "µs for each check",
     "resident MB",
     "dead backend noticed, s: median",
     "slowest",
@@ -56,6 +57,11 @@ def share_of_due(per_second: float, backends: int, interval_seconds: float) -> s
     return f"{100 * per_second * interval_seconds / backends:.0f}"
 
 
+def microseconds_per_check(run: Run) -> str:
+    per_second = run["answered_per_second"] + run["refused_per_second"]
+    return number(run["processor_percent"] * 1e4 / per_second) if per_second else "-"
+
+
 def row(run: Run, data: Mapping[str, Any]) -> list[str]:
     cells = [LANES[run["lane"]], f"{run['size']:,}"]
     if "error" in run:
@@ -63,6 +69,7 @@ def row(run: Run, data: Mapping[str, Any]) -> list[str]:
     return [
         *cells,
         number(run["processor_percent"]),
+        microseconds_per_check(run),
         number(run["resident_mb"]),
         *notice_cells(run["notice_seconds"], data["notice_limit_seconds"]),
         share_of_due(run["answered_per_second"], run["size"] - run["failing"], data["interval_seconds"]),

@@ -1,6 +1,6 @@
 """What health checks cost with 10 to 10,000 backends, and how soon a dead one is noticed, beside HAProxy and keepalived.
 
-README.md describes the method. The benchmark needs root, and takes at most eight minutes.
+README.md describes the method. The benchmark needs root, and takes at most twelve minutes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from benchmarks.hosts import version_of  # noqa: E402
 from benchmarks.machine import load, machine  # noqa: E402
 from benchmarks.scale import report  # noqa: E402
 from benchmarks.scale.measure import NOTICE_SECONDS, measure  # noqa: E402
-from benchmarks.scale.plan import LANES, POLICY, SIZES, STATES, Case  # noqa: E402
+from benchmarks.scale.plan import LANES, POLICY, STATES, Case, all_cases  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
 from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
@@ -32,8 +32,8 @@ from pyminuteman.testing.kernel_guest import available  # noqa: E402
 from pyminuteman.testing.network_namespace import fresh_network_namespace  # noqa: E402
 from pyminuteman.testing.processes import search_path  # noqa: E402
 
-RUN_SECONDS = 470.0
-"""Eight minutes, less the time to start and to tidy up."""
+RUN_SECONDS = 710.0
+"""Twelve minutes, less the time to start and to tidy up."""
 
 
 class OutOfTime(Exception):
@@ -42,7 +42,8 @@ class OutOfTime(Exception):
 
 def arguments(words: list[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    choices = {"lanes": list(LANES), "sizes": list(map(str, SIZES)), "states": list(STATES)}
+    sizes = sorted({case.size for case in all_cases()})
+    choices = {"lanes": list(LANES), "sizes": list(map(str, sizes)), "states": list(STATES)}
     for name, known in choices.items():
         parser.add_argument(f"--{name}", type=some_of(known), default=known, help=f"default {','.join(known)}")
     parser.add_argument(
@@ -52,6 +53,10 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     if options.save is None:
         options.save = all(getattr(options, name) == known for name, known in choices.items())
     return options
+
+
+def is_chosen(case: Case, options: argparse.Namespace) -> bool:
+    return case.lane in options.lanes and str(case.size) in options.sizes and case.state in options.states
 
 
 def why_not(lanes: list[str]) -> str | None:
@@ -86,7 +91,7 @@ def _give_up(_number: int, _frame: FrameType | None) -> None:
 def main() -> int:
     options = arguments()
     os.environ["PATH"] = search_path()
-    if reason := why_not(options.lanes):
+    if reason := why_not([*options.lanes, "haproxy", "openssl"]):  # these two make the web server
         sys.exit(reason)
     os.chdir(ROOT)  # for the programs that are started, here and in the guest
     fresh_network_namespace()  # so that nothing of the machine's own is touched
@@ -100,7 +105,7 @@ def main() -> int:
         "notice_limit_seconds": NOTICE_SECONDS,
         "runs": [],
     }
-    cases = [Case(lane, int(size), state) for size in options.sizes for state in options.states for lane in options.lanes]
+    cases = [case for case in all_cases() if is_chosen(case, options)]
     for count, case in enumerate(cases, 1):
         spent = time.perf_counter() - began
         print(f"{spent:3.0f} s  {count}/{len(cases)} {case.lane}, {case.size} backends, {case.state}", file=sys.stderr)

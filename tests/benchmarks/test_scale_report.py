@@ -62,7 +62,7 @@ def test_half_of_each_vip_fails_and_the_victims_leave_one_backend(size: int) -> 
 def test_an_overloaded_daemon_is_shown_as_it_is(tmp_path: Path) -> None:
     report.save(data_of(OVERLOADED), tmp_path / "scale.json")
     page = (tmp_path / "scale.md").read_text()
-    assert "| pyminuteman | 10,000 | 99.9 | 164 | 11.0 | over 20 | 40 | 60 | 1,200 |" in page
+    assert "| pyminuteman | 10,000 | 99.9 | 399 | 164 | 11.0 | over 20 | 40 | 60 | 1,200 |" in page
     assert "had not settled after 30 s" in page
     assert "`degraded`" in page
     assert "Checks are late" in page
@@ -77,7 +77,7 @@ def test_deaths_that_were_not_noticed_count_towards_the_median() -> None:
 
 def test_a_case_without_time_keeps_its_row() -> None:
     text = report.markdown(data_of(run.measured(Case("keepalived", 10, "healthy"), seconds_left=0)))
-    assert "| keepalived | 10 | - | - | - | - | - | - | - |" in text
+    assert "| keepalived | 10 | - | - | - | - | - | - | - | - |" in text
     assert "**Not measured**. The run had used up its time." in text
 
 
