@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import resource
-from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from itertools import islice
 from operator import itemgetter
@@ -35,7 +35,7 @@ from pyminuteman.health.running.lateness import Lateness, delay_max
 from pyminuteman.health.running.runner import BATCH, Runner
 from pyminuteman.health.running.target_state import Health, Target, TargetState
 from pyminuteman.health.running.timetable import Timetable
-from pyminuteman.health.running.turns import Turns, descriptor_budget, pace_of, share, share_of_places
+from pyminuteman.health.running.turns import Turns, descriptor_budget, first_delays, pace_of, share, share_of_places
 
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
@@ -109,9 +109,9 @@ class Monitor(Generic[K]):
         for key in gone:
             self._change(self._drop, key)
             yield
-        now, waiting = trio.current_time(), iter(changed.items())
+        now, waiting, delays = trio.current_time(), iter(changed.items()), first_delays()
         while some := list(islice(waiting, _NEWS_MAX)):
-            self._change(self._put, some, now)
+            self._change(self._put, some, now, delays)
             yield
         self._targets = wanted
         self._change(self._share)  # also without changes, because the last call may have ended before this
@@ -239,7 +239,7 @@ class Monitor(Generic[K]):
         for reader in self._readers.copy():
             reader.forget(key)
 
-    def _put(self, targets: Iterable[tuple[K, Target]], now: float) -> None:
+    def _put(self, targets: Iterable[tuple[K, Target]], now: float, delays: Iterator[float]) -> None:
         """Add or replace targets. Those that are new share one record of their health until they have a result."""
         unknown = {healthy: Health(healthy, confirmed=False, since=now) for healthy in (True, False)}
         states = {}
@@ -247,7 +247,9 @@ class Monitor(Generic[K]):
             health = self._known.get(key)
             if health is not None:
                 self._remove(key)
-            states[key] = TargetState(key, target, self._rng, now, health or unknown[target.policy.starts_healthy])
+            states[key] = watched = TargetState(key, target, self._rng, now, health or unknown[target.policy.starts_healthy])
+            if watched.plain is not None and not watched.only_connects:
+                watched.hysteresis.due += next(delays)
         self._add(states)
         self._share()
         self._hand_over()

@@ -8,13 +8,15 @@
 4. An owner starts no check while it holds as many descriptors as are still free, so it never gets more than half of them.
 5. A program runs at most ``concurrency`` times at once, since a process costs far more than a descriptor.
 6. Owners that wait take turns.
+7. Of many new checks that need a place in C, at most 1,200 begin in a second.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from enum import IntEnum, auto
+from itertools import count, repeat
 from math import inf
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -24,6 +26,9 @@ PLACE_SECONDS: Final = 0.05
 """With 64 places, 1,280 hanging checks can start in a second. Python cannot make many more on one core anyway."""
 _MANY_AN_HOUR: Final = 500 * 3600
 """So many checks hold 25 of the 64 places if they are slow, and leave 60,000 entries in conntrack."""
+_WAVE_CHECKS: Final = 600
+_WAVE_SECONDS: Final = 0.5
+"""By default, the first checks of one wave are spread over this time, and so are their second ones."""
 _COMMAND_DESCRIPTORS: Final = 3
 _PROBE_DESCRIPTORS: Final = 512
 _DESCRIPTORS_MAX: Final = 16_384
@@ -50,10 +55,16 @@ def pace_of(checks_an_hour: int, *, is_confirmed: bool) -> Pace:
     """The pace of a check in C, if so many are due there."""
     if checks_an_hour <= _MANY_AN_HOUR:
         return Pace(PLACE_SECONDS, resets=False)
-    if not is_confirmed:  # a node's first checks all come at once
+    if not is_confirmed:  # a node's first checks come at a higher rate
         return Pace(PLACE_SECONDS, resets=True)
     # C can make far more checks than would get a place. These are spread over their interval already.
     return Pace(PLACE_SECONDS * _MANY_AN_HOUR / checks_an_hour, resets=True)
+
+
+def first_delays() -> Iterator[float]:
+    """How much later each of many new checks in C begins. A server may have them all, and Python could start no more."""
+    for wave in count():
+        yield from repeat(wave * _WAVE_SECONDS, _WAVE_CHECKS)
 
 
 def share_of_places(concurrency: int, checks_an_hour: int, of_others: int) -> int:
@@ -197,10 +208,10 @@ class Turns(Generic[T]):
             self._rounds[owner.need].setdefault(owner)
 
     def _has_share(self, owner: Owner) -> bool:
-        count = self._counts.get(owner, 0)
-        if owner.is_program and count >= self._concurrency:
+        running = self._counts.get(owner, 0)
+        if owner.is_program and running >= self._concurrency:
             return False
-        return count * owner.descriptors < self._room(owner)
+        return running * owner.descriptors < self._room(owner)
 
     def _room(self, owner: Owner) -> int:
         if owner.need is Need.SPARE_DESCRIPTOR:

@@ -250,6 +250,18 @@ async def test_no_more_checks_start_than_there_are_places(monkeypatch, kind, in_
 
 
 @pytest.mark.trio
+async def test_many_new_checks_begin_in_waves_and_a_later_one_does_not_wait_for_them(monkeypatch) -> None:
+    monkeypatch.setattr(turns, "_WAVE_CHECKS", 3)
+    monkeypatch.setattr(turns, "_WAVE_SECONDS", 3600)
+    async with serving(Server(GOOD).serve) as place, open_monitor() as monitor:
+        many = dict.fromkeys(range(10), Target(KINDS["http"](*place), OFTEN))
+        monitor.watch(many)
+        monitor.watch(many | {"later": many[0]})
+        await more(monitor, 20)
+        assert {key for key, health in monitor.known().items() if health.confirmed} == {0, 1, 2, "later"}
+
+
+@pytest.mark.trio
 async def test_a_check_that_hangs_gives_up_its_place() -> None:
     frozen, good = Server(STAYS), Server(GOOD)
     async with serving(frozen.serve) as there, serving(good.serve) as here, open_monitor(concurrency=1) as monitor:
