@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, ItemsView, Iterator, Mapping, ValuesView
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from operator import itemgetter
 from typing import Any, Self, TypeVar, overload
 
 from pyminuteman.ipvs.destination import Destination
-from pyminuteman.ipvs.records import COUNTERS
+from pyminuteman.ipvs.records import COUNTERS, DESTINATION_SIZE, destination_keys
 from pyminuteman.ipvs.service import Service, ServiceKey
 
 _Default = TypeVar("_Default")
@@ -97,6 +99,64 @@ class ServiceStatistics:
     rates: Rates
     destinations: Mapping[Destination, DestinationStatistics] = field(default_factory=dict)
     """In the order in which ipvsadm lists them."""
+
+
+class PackedDestinations(Mapping[Destination, DestinationStatistics]):
+    """A service's destinations as the kernel sent them. Making their objects is most of a reading's cost, so it is put off."""
+
+    def __init__(self, rows: bytes, numbers: bytes) -> None:
+        self._rows, self._numbers = rows, numbers
+
+    def packed_keys(self) -> list[bytes]:
+        return destination_keys(self._rows)
+
+    def unpack(self, keys: Collection[bytes] | None) -> dict[Destination, DestinationStatistics]:
+        """The destinations with these keys, or all of them."""
+        rows = [self._row(at) for at, key in enumerate(self.packed_keys()) if keys is None or key in keys]
+        return dict(sorted(rows, key=itemgetter(0)))
+
+    def _row(self, at: int) -> tuple[Destination, DestinationStatistics]:
+        row = self._rows[at * DESTINATION_SIZE : (at + 1) * DESTINATION_SIZE]
+        numbers = self._numbers[at * COUNTERS.size : (at + 1) * COUNTERS.size]
+        return Destination.from_packed(row), DestinationStatistics.from_packed(numbers)
+
+    @cached_property
+    def _all(self) -> dict[Destination, DestinationStatistics]:
+        return self.unpack(None)
+
+    def __getitem__(self, destination: Destination) -> DestinationStatistics:
+        return self._all[destination]
+
+    def __iter__(self) -> Iterator[Destination]:
+        return iter(self._all)
+
+    def __len__(self) -> int:
+        return len(self._rows) // DESTINATION_SIZE
+
+    def __repr__(self) -> str:
+        return repr(self._all)
+
+    def items(self) -> ItemsView[Destination, DestinationStatistics]:
+        return self._all.items()
+
+    def values(self) -> ValuesView[DestinationStatistics]:
+        return self._all.values()
+
+
+def packed_keys(service: ServiceStatistics) -> list[bytes]:
+    """The :attr:`Destination.key` of each destination."""
+    rows = service.destinations
+    return rows.packed_keys() if isinstance(rows, PackedDestinations) else [row.key for row in rows]
+
+
+def unpacked(service: ServiceStatistics, keys: Collection[bytes] | None = None) -> ServiceStatistics:
+    """The service with a plain dictionary of its destinations, or of only those with these keys."""
+    rows = service.destinations
+    if isinstance(rows, PackedDestinations):
+        return replace(service, destinations=rows.unpack(keys))
+    if keys is None:
+        return service
+    return replace(service, destinations={row: numbers for row, numbers in rows.items() if row.key in keys})
 
 
 def count_entries(statistics: Mapping[ServiceKey, ServiceStatistics]) -> int:

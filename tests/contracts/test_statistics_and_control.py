@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from errno import EEXIST, EINVAL, ENODEV, EPERM, ESRCH
 
 import pytest
@@ -37,6 +38,7 @@ from pyminuteman.ipvs import (
     TunnelType,
     Zero,
 )
+from pyminuteman.ipvs.statistics import packed_keys, unpacked
 from tests.contracts.conftest import BOTH_KERNELS, Subject
 
 WEB, DNS = Service.tcp("11.0.0.1", 80), Service.udp("11.0.0.1", 53)
@@ -75,6 +77,22 @@ def test_rates_and_counters_are_those_of_the_statistics(subject: Subject) -> Non
         subject.fake.count(SIX.key, numbers(2**33))
     assert subject.backend.rates() == {key: counters.rates for key, counters in subject.backend.statistics().items()}
     assert subject.backend.counters() == {key: row.counters for key, row in subject.backend.statistics().items()}
+
+
+def test_services_can_be_read_without_their_destinations(subject: Subject) -> None:
+    assert subject.backend.service_statistics() == {}
+    subject.do(*map(AddService, [MARK, SIX, DNS, WEB]), AddDestination(WEB, A))
+    for _ in range(2):  # the second reading reuses the services of the first
+        expected = [(key, replace(row, destinations={})) for key, row in subject.backend.statistics().items()]
+        assert list(subject.backend.service_statistics().items()) == expected
+
+
+def test_some_destinations_can_be_unpacked_alone(subject: Subject) -> None:
+    subject.do(AddService(DNS), AddService(WEB), *(AddDestination(WEB, row) for row in (B, A)))
+    service = subject.backend.statistics()[WEB.key]
+    assert sorted(packed_keys(service)) == [A.key, B.key]
+    assert unpacked(service, {B.key}).destinations == {B: NOTHING}
+    assert list(unpacked(service).destinations.items()) == [(A, NOTHING), (B, NOTHING)]
 
 
 def test_statistics_come_in_the_order_of_listing(subject: Subject) -> None:
