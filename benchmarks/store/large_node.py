@@ -100,7 +100,17 @@ class LargeNode:
         self._seen = replace(self._seen, desired=desired, judgement=Judgement(tuple(self._claims.values())))
         self.events.emit("backend_in", f"{one.vip.key}: a backend is in")
 
-    async def observe(self, *, statistics: bool = False) -> Observation:
+    async def observe_problems(self) -> Observation:
+        return await self.observe()
+
+    def with_checks(self, observation: Observation, _backends: object) -> Observation:
+        return observation
+
+    async def with_statistics(self, observation: Observation, *_services: object, **_options: bool) -> Observation:
+        await trio.lowlevel.checkpoint()
+        return replace(observation, statistics=self._statistics)
+
+    async def observe(self, *, statistics: bool = False, **_options: bool) -> Observation:
         await trio.lowlevel.checkpoint()
         moment = Moment(_wall(), trio.current_time())
         return replace(self._seen, moment=moment, statistics=self._statistics if statistics else {})

@@ -18,7 +18,7 @@ from pyminuteman.kv.store import Store
 
 _POLL_MIN_SECONDS: Final = 1.0
 _POLL_MAX_SECONDS: Final = 30.0
-"""Each poll reads the whole table, and operators mostly wait on recent drains."""
+"""Each poll reads the kernel, and operators mostly wait on recent drains."""
 _POLL_CUT_SECONDS: Final = 0.25
 _READING_SHARE: Final = 0.2
 """A long list of connections is slow to read, and gets at most this share of the time."""
@@ -86,11 +86,14 @@ class DrainWatch:
         }
         looked_before, self._looked_at = self._looked_at, trio.current_time()
         self._uncut_at = {target: self._uncut_at.get(target, looked_before) for target, drain in drains.items() if drain.cuts}
-        tables = []
+        endpoints, tables = self._controller.endpoints_to_read(drains), []
         for reconciler in tuple(self._reconcilers.values()) if drains else ():
-            tables.append(await reconciler.statistics_for_drains())
-            if reconciler.status.services and not tables[-1]:
+            table = await reconciler.statistics_for_drains(endpoints)
+            if table is None and reconciler.status.services:
                 return _POLL_MIN_SECONDS  # the statistics are unavailable
+            tables.append(table or {})
+        if endpoints != self._controller.endpoints_to_read(drains):
+            return 0.0  # a drain may now cover a backend that was not read, and would look finished
         left = {target for target in drains if self._controller.has_connections(target, tables)}
         reports = {
             drain_reports.report_key(target): drain_reports.report(drain, connected=target in left, cut=self._count_cut(target))

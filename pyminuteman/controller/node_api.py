@@ -14,7 +14,9 @@ from pyminuteman.controller.operators.overrides import OverrideTarget
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.errors import NoSuchThing as NoSuchThing
 from pyminuteman.errors import NotNow as NotNow
+from pyminuteman.ipvs import ServiceKey
 from pyminuteman.sources.base import SourceState
+from pyminuteman.vips.model import Backend, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
 
 
@@ -93,9 +95,22 @@ class NodeWaits(Protocol):
         """Whether a backend passes a check that begins now. It may be drained."""
 
 
-class _Observe(Protocol):
-    async def __call__(self, *, statistics: bool = False) -> Observation:
-        """The node's current status; with ``statistics``, including the kernel's counters."""
+class NodeStatus(Protocol):
+    """A node's status. What takes time for each backend can be left out, and added for the backends that are shown."""
+
+    async def observe(self, *, statistics: bool = False, checks: bool = True) -> Observation:
+        """The current status. ``statistics`` are all of the kernel's counters, and ``checks`` all results of health checks."""
+
+    async def observe_problems(self) -> Observation:
+        """The current status, with those results of health checks that can explain a problem."""
+
+    def with_checks(self, observation: Observation, backends: Sequence[tuple[VIPKey, Backend]]) -> Observation:
+        """Add the results of the health checks of some backends."""
+
+    async def with_statistics(
+        self, observation: Observation, services: Collection[ServiceKey], *, all_totals: bool = False
+    ) -> Observation:
+        """Add the kernel's counters of some services. With ``all_totals``, the others come too, without their destinations."""
 
 
 async def _save_nothing(_source: str, _state: SourceState) -> None:
@@ -122,7 +137,7 @@ class NodeAPI:
     """
 
     events: EventLog
-    observe: _Observe
+    status: NodeStatus
     commands: NodeOperations
     waits: NodeWaits
     plain_config: Callable[[], Mapping[str, Any]] = dict

@@ -60,7 +60,7 @@ class Parts(NamedTuple):
         """What every HTTP API of this node has. Its owner adds the configuration, reloads and pushes."""
         return NodeAPI(
             events=self.runner.events,
-            observe=self.status.observe,
+            status=self.status,
             commands=self.commands,
             waits=self.waits,
             last_push=self.commands.pushed.get,
@@ -182,7 +182,8 @@ class Node(Handle):
 
     async def status(self) -> schema.Status:
         """The node's state, problems, sources, kernel tables and held-back changes."""
-        return status_view(await self._observe())
+        self._must_be_open()
+        return status_view(await self._parts.status.observe_problems())
 
     async def members(self) -> list[schema.Member]:
         """All members of the cluster, this node first."""
@@ -191,7 +192,7 @@ class Node(Handle):
 
     async def backends(self) -> schema.Backends:
         """The VIPs of the whole cluster with their backends, including why a backend is out; and the refused claims."""
-        return await trio.to_thread.run_sync(_backends, await self._observe(statistics=True))
+        return await trio.to_thread.run_sync(_backends, await self._observe(everything=True))
 
     async def vips(self) -> list[schema.VIP]:
         """The ``vips`` of :meth:`backends`."""
@@ -323,9 +324,9 @@ class Node(Handle):
         if self._closed.is_set():
             raise NotNow(CLOSED)
 
-    async def _observe(self, *, statistics: bool = False) -> Observation:
+    async def _observe(self, *, everything: bool = False) -> Observation:
         self._must_be_open()
-        return await self._parts.status.observe(statistics=statistics)
+        return await self._parts.status.observe(statistics=everything, checks=everything)
 
     async def _target(self, node: str, backend: str | Backend, vip: str | VIP | None) -> OverrideTarget:
         return find_target(*_named(node, backend, vip), await self._observe())

@@ -88,14 +88,15 @@ def _pieces(plain: object) -> Iterator[bytes]:
         yield b"]" if separator == b"," else b"[]"
     elif isinstance(plain, Struct) and GeneratorType in map(type, vars(plain).values()):
         separator = b"{"
+        fields: dict[str, object] = {}  # one call encodes all that stand before the next generator
         for name, value in vars(plain).items():
-            if isinstance(value, GeneratorType):
-                yield separator + _json(name) + b":"
-                yield from _pieces(value)
-            else:
-                yield separator + _json({name: value})[1:-1]
-            separator = b","
-        yield b"}"
+            if not isinstance(value, GeneratorType):
+                fields[name] = value
+                continue
+            yield separator + _json(fields | {name: None})[1:].removesuffix(b"null}")
+            yield from _pieces(value)
+            separator, fields = b",", {}
+        yield separator + _json(fields)[1:] if fields else b"}"
     else:
         yield _json(plain)
 

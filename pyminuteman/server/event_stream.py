@@ -20,6 +20,7 @@ from pyminuteman._system.http_server import PeerGone, Receive, Send
 from pyminuteman._util.strings import parse_digits
 from pyminuteman.controller.event_log import EventLog, EventRing
 from pyminuteman.server.answers import ApiError, dump, json_response
+from pyminuteman.server.requests import read_flag
 from pyminuteman.views.node import event_view, events_view, missed_view
 
 _KEEPALIVE_SECONDS: Final = 15.0
@@ -48,10 +49,7 @@ class EventStreams:
             raise ApiError(
                 400, "bad_parameter", f"invalid format {form[:40]!r}", "set format=json, or leave it out for a stream"
             )
-        brief = request.query_params.get("brief", "false")
-        if brief not in {"true", "false"}:
-            raise ApiError(400, "bad_parameter", f"invalid value {brief[:40]!r} for brief", "set brief=true, or leave it out")
-        events = self._events.brief if brief == "true" else self._events
+        events = self._events.brief if read_flag(request, "brief") else self._events
         since = _number(request.query_params.get("since"), "since")
         life = _life(request.query_params.get("life"))
         if life not in {"", events.life}:

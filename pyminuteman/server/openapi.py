@@ -182,11 +182,32 @@ _READ_ERRORS: Final = ("400", "401", "403", "405", "421", "500", "503")
 _WRITE_ERRORS: Final = ("400", "401", "403", "404", "405", "408", "409", "413", "415", "421", "500", "503")
 
 
-_ALSO_OF: Final[Plain] = {
+_VIPS: Final[Plain] = {
     "name": "of",
     "in": "query",
     "schema": {"type": "array", "items": {"type": "string"}},
-    "description": "With `since`: list these VIPs too, even if they have not changed. All listed VIPs then have connections.",
+    "description": (
+        "A VIP's key, address or name, repeatable: list only these VIPs. "
+        "With `since`: list them too, even if they have not changed. All listed VIPs then have connections."
+    ),
+}
+_BACKEND: Final[Plain] = {
+    "name": "backend",
+    "in": "query",
+    "schema": {"type": "string"},
+    "description": "Such as `10.0.0.5:8080`: list only this backend, without connections. An empty value lists none.",
+}
+_NODE: Final[Plain] = {
+    "name": "node",
+    "in": "query",
+    "schema": {"type": "string"},
+    "description": "A node's label: list only the backends on it, without connections.",
+}
+_OUT: Final[Plain] = {
+    "name": "out",
+    "in": "query",
+    "schema": {"type": "boolean"},
+    "description": "Leave out backends that work and are in use.",
 }
 _SINCE: Final[Plain] = {
     "name": "since",
@@ -351,7 +372,9 @@ def document() -> Plain:
             "/v1/members": _get("members", "All members", "Members"),
             "/v1/topology": _get("topology", "Nodes and links", "Topology"),
             "/v1/drains": _get("drains", "Drains, and the nodes that still have connections", "Drains"),
-            "/v1/backends": _get("backends", "VIPs with their backends, and why one is out", "Backends", _SINCE, _ALSO_OF),
+            "/v1/backends": _get(
+                "backends", "VIPs with their backends, and why one is out", "Backends", _SINCE, _VIPS, _BACKEND, _NODE, _OUT
+            ),
             "/v1/vips": _get("vips", "VIPs in the shape of dcos-net", "LegacyVIPs"),
             "/v1/statistics": _get("statistics", "Connections, packets and bytes", "Statistics", _OF),
             "/v1/history": _get("history", "Traffic of each VIP over the last 15 minutes", "History"),

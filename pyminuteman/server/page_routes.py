@@ -18,6 +18,7 @@ from pyminuteman.server.assets import Asset
 from pyminuteman.server.page import WebPage
 from pyminuteman.server.rendered import CachedBody
 from pyminuteman.views.node import events_view, members_view, status_view, topology_view
+from pyminuteman.views.selection import services_of, whole
 from pyminuteman.views.vips import backends_view
 
 _EVENTS_SHOWN: Final = 100
@@ -30,7 +31,9 @@ def page_routes(node: NodeAPI, page: WebPage) -> list[Route]:
     """The routes ``/`` and ``/web/NAME``."""
 
     async def observe() -> _PageData:
-        observation = await node.observe(statistics=True)
+        observation = await node.status.observe()
+        # The page has room for only some of the backends, and the counters of the others stay packed.
+        observation = await node.status.with_statistics(observation, services_of(whole(observation, None)))
         events = node.events.brief
         return observation, events.since(max(0, events.newest - _EVENTS_SHOWN)), events.oldest, events.newest
 

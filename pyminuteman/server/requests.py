@@ -101,6 +101,14 @@ def _reason(row: Mapping[str, Any]) -> str:
         raise _bad(str(error)) from None
 
 
+def read_flag(request: Request, name: str) -> bool:
+    """A parameter of the query that is ``true``, ``false`` or missing."""
+    value = request.query_params.get(name, "false")
+    if value not in {"true", "false"}:
+        raise ApiError(400, "bad_parameter", f"invalid value {value[:40]!r} for {name}", f"set {name}=true, or leave it out")
+    return value == "true"
+
+
 async def read_mark(request: Request, observation: Observation, *, may_cut: bool = False) -> MarkRequest:
     """Parse the body of ``/v1/drain`` or ``/v1/undrain``."""
     row = await _row(request, {"node", "backend", "vip", "reason", *(["cut"] if may_cut else [])})

@@ -61,15 +61,16 @@ class Routes:
         self, node: NodeAPI, streams: EventStreams, labels: tuple[str, ...], counters: Callable[[], Mapping[str, float]]
     ) -> None:
         self._node, self._streams, self.labels = node, streams, labels
+        self._observe = partial(node.status.observe, checks=False)
         changed = self._version
         self._listings = Listings(node, changed)
-        self._members = CachedBody(node.observe, _json_renderer(members_view), version=changed)
-        self._topology = CachedBody(node.observe, _json_renderer(topology_view), version=changed)
-        self._history = CachedBody(node.observe, _json_renderer(history_view), fresh_seconds=_HISTORY_SECONDS)
-        self._legacy = CachedBody(node.observe, _json_renderer(legacy_vips_view), version=changed)
+        self._members = CachedBody(self._observe, _json_renderer(members_view), version=changed)
+        self._topology = CachedBody(self._observe, _json_renderer(topology_view), version=changed)
+        self._history = CachedBody(self._observe, _json_renderer(history_view), fresh_seconds=_HISTORY_SECONDS)
+        self._legacy = CachedBody(self._observe, _json_renderer(legacy_vips_view), version=changed)
 
         async def observe() -> tuple[Observation, Mapping[str, float]]:
-            return await node.observe(statistics=True), counters()
+            return await node.status.observe(statistics=True), counters()
 
         def write(observation: tuple[Observation, Mapping[str, float]]) -> Iterator[bytes]:
             yield from table.exposition(*observation, self.labels)
@@ -115,10 +116,10 @@ class Routes:
     # Reading
 
     async def _status(self, request: Request) -> Response:
-        return json_response(request, status_view(await self._node.observe()))
+        return json_response(request, status_view(await self._node.status.observe_problems()))
 
     async def _drains(self, request: Request) -> Response:
-        return json_response(request, drains_view(await self._node.observe()))
+        return json_response(request, drains_view(await self._observe()))
 
     async def _healthz(self, _request: Request) -> Response:
         """Report only that the event loop runs; ``/v1/status`` has the node's state."""
@@ -141,7 +142,7 @@ class Routes:
 
     async def _drain(self, request: Request) -> Response:
         async with _in_order(request, self._marking):
-            change, who = await read_mark(request, await self._node.observe(), may_cut=True), await _caller(request)
+            change, who = await read_mark(request, await self._observe(), may_cut=True), await _caller(request)
         order = self._node.commands.cut if change.cut else self._node.commands.drain
         warning = await self._apply(order(change.target, by=who, reason=change.reason))
         await self._catch_up()
@@ -149,14 +150,14 @@ class Routes:
 
     async def _undrain(self, request: Request) -> Response:
         async with _in_order(request, self._marking):
-            change, who = await read_mark(request, await self._node.observe()), await _caller(request)
+            change, who = await read_mark(request, await self._observe()), await _caller(request)
         warning = await self._apply(self._node.commands.undrain(change.target, by=who, reason=change.reason))
         await self._catch_up()
         return _done(schema.Marked(warning=warning))
 
     async def _weight(self, request: Request) -> Response:
         async with _in_order(request, self._marking):
-            change, who = await read_weight(request, await self._node.observe()), await _caller(request)
+            change, who = await read_weight(request, await self._observe()), await _caller(request)
         if change.weight is None:
             order = self._node.commands.clear_weight(change.target, by=who, reason=change.reason)
         else:
@@ -165,7 +166,7 @@ class Routes:
 
     async def _forget(self, request: Request) -> Response:
         await self._apply(
-            self._node.commands.forget(await read_forget(request, await self._node.observe()), by=await _caller(request))
+            self._node.commands.forget(await read_forget(request, await self._observe()), by=await _caller(request))
         )
         return _done(schema.Done())
 

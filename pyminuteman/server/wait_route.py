@@ -53,10 +53,10 @@ async def _look(why_not: Callable[[], Awaitable[str]], seconds: float) -> schema
 
 
 async def _balance(node: NodeAPI, source: str, seconds: float) -> schema.Waited:
-    if source not in {runner.name for runner in (await node.observe()).runners}:
+    if source not in {runner.name for runner in (await node.status.observe(checks=False)).runners}:
         raise ApiError(404, "no_such_source", f"there is no source {source[:100]!r}", "see /v1/status")
     with trio.move_on_after(seconds) as deadline:
         await node.waits.applied({source})
     problems = [schema.Problem(*problem) for problem in await node.waits.problems({source})]
-    held_back = held_back_view((await node.observe()).kernels[0])
+    held_back = held_back_view((await node.status.observe(checks=False)).kernels[0])
     return schema.Waited(over=not deadline.cancelled_caught, problems=problems, held_back=held_back)

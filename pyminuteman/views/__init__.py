@@ -5,4 +5,5 @@
 - ``problems/`` lists what does not work, and ``summary`` says that in a few words.
 - ``not_balanced`` explains to a program why its VIPs do not work.
 - ``targets`` finds what an operation names, and ``places`` the backends that this stands for.
+- ``selection`` chooses the VIPs and backends that a listing is about.
 """

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import nsmallest
-from itertools import product
 from typing import Final, NamedTuple, TypeVar, cast
 
 from pyminuteman._util.strings import abbreviate
@@ -50,7 +49,8 @@ def mark_view(mark: Override | None) -> schema.Mark | None:
 def status_view(observation: Observation) -> schema.Status:
     """Build ``/v1/status``."""
     me, names, store = observation.me, observation.names(), observation.store
-    state, node_problems = node_state(observation), problems(observation)
+    node_problems = problems(observation)
+    state = node_state(observation, node_problems)
     faults = [schema.Fault(fault.kind, names(fault.node), fault.key, fault.reason) for fault in observation.faults.shown]
     return schema.Status(
         software=observation.software,
@@ -244,11 +244,6 @@ def _unmatched(observation: Observation) -> list[schema.Unmatched]:
     marks: dict[tuple[BackendTarget, int | None], Override] = {}
     marks.update(((target, None), mark) for target, mark in observation.backend_drains.items())
     marks.update(((target, weight), mark) for target, (weight, mark) in observation.weights.items())
-    targets = {target for target, _ in marks}
-    for vip, resolution in observation.desired.resolutions.items() if targets else ():
-        for backend in resolution.vip.backends:
-            targets.difference_update(product((vip, None), (backend.key, backend.named_key)))
-    targets -= {target for target in targets if containers_of(target[1]) and places_of(observation, target)}
     return [
         schema.Unmatched(
             backend=str(key),
@@ -261,8 +256,16 @@ def _unmatched(observation: Observation) -> list[schema.Unmatched]:
             container=container_names(key),
         )
         for ((vip, key), weight), mark in marks.items()
-        if (vip, key) in targets
+        if not _is_matched(observation, (vip, key))
     ]
+
+
+def _is_matched(observation: Observation, target: BackendTarget) -> bool:
+    _, called = target
+    places = places_of(observation, target)
+    if containers_of(called):
+        return bool(places)
+    return any(called in {backend.key, backend.named_key} for _, backend in places)
 
 
 def topology_view(observation: Observation) -> schema.Topology:

@@ -12,7 +12,7 @@ from pyminuteman.controller.node_api import NoSuchThing
 from pyminuteman.controller.operators.overrides import OverrideTarget, drain_meant
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus, Record
-from pyminuteman.views.places import places_of
+from pyminuteman.views.places import places_of, vips_called
 from pyminuteman.views.traffic import service_text
 from pyminuteman.vips.choosing.containers import bind, orders_meant
 from pyminuteman.vips.choosing.host_names import parse_backend
@@ -118,8 +118,8 @@ def find_vip(text: str, observation: Observation) -> VIPKey:
         or any(named == key for key, _ in (*observation.backend_drains, *observation.weights))
     ):
         return named
-    for key, resolution in observation.desired.resolutions.items():
-        if any(text == service_text(service.key) for service, _ in resolution.services):
+    for key in vips_called(observation, text):
+        if any(text == service_text(service.key) for service, _ in observation.desired.resolutions[key].services):
             return key
     problem = f"there is no VIP {_short(text)}"
     if named is None:

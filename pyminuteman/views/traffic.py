@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Mapping, Sequence
-from typing import Final
 
 from pyminuteman.addresses import IPV6
 from pyminuteman.api import schema
@@ -11,8 +10,6 @@ from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.ipvs import Counters, Destination, DestinationStatistics, Rates, ServiceKey
 from pyminuteman.views.node import lazy_list
 from pyminuteman.vips.model import VIPKey
-
-_FIELDS: Final = ("connections", "in_bytes", "out_bytes", "in_packets", "out_packets")
 
 
 def service_text(key: ServiceKey) -> str:
@@ -29,8 +26,8 @@ def vips_by_service(observation: Observation) -> dict[ServiceKey, VIPKey]:
     }
 
 
-def statistics_view(observation: Observation, of: Container[str] | None = None) -> schema.Statistics:
-    """Build ``/v1/statistics``: all services, with backends only for the VIPs in ``of`` (None for all)."""
+def statistics_view(observation: Observation, of: Container[ServiceKey] | None = None) -> schema.Statistics:
+    """Build ``/v1/statistics``: all services, with backends only for those in ``of`` (None for all)."""
     return schema.Statistics(time=observation.moment.now, services=lazy_list(_services(observation, of)))
 
 
@@ -71,16 +68,15 @@ def _whole(rates: Sequence[float | None]) -> list[int | None]:
     return [None if rate is None else round(rate) for rate in rates]
 
 
-def _services(observation: Observation, of: Container[str] | None) -> Iterator[schema.Service]:
+def _services(observation: Observation, of: Container[ServiceKey] | None) -> Iterator[schema.Service]:
     vips = vips_by_service(observation)
     for key, service in observation.statistics.items():
-        vip = str(vips.get(key, ""))
         yield schema.Service(
             service=service_text(key),
-            vip=vip,
+            vip=str(vips.get(key, "")),
             **_totals(service.counters),
             rates=_rates(service.rates),
-            backends=lazy_list(_backends(service.destinations if of is None or vip in of else {})),
+            backends=lazy_list(_backends(service.destinations)) if of is None or key in of else [],
         )
 
 
@@ -98,8 +94,14 @@ def _backends(rows: Mapping[Destination, DestinationStatistics]) -> Iterator[sch
 
 
 def _totals(counters: Counters) -> Mapping[str, int]:
-    return {f"{name}_total": getattr(counters, name) for name in _FIELDS}
+    return {
+        "connections_total": counters.connections,
+        "in_bytes_total": counters.in_bytes,
+        "out_bytes_total": counters.out_bytes,
+        "in_packets_total": counters.in_packets,
+        "out_packets_total": counters.out_packets,
+    }
 
 
 def _rates(rates: Rates) -> schema.Rates:
-    return schema.Rates(**{name: getattr(rates, name) for name in _FIELDS})
+    return schema.Rates(rates.connections, rates.in_bytes, rates.out_bytes, rates.in_packets, rates.out_packets)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property
+from functools import partial
 from typing import Annotated, Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
@@ -18,15 +18,16 @@ from pyminuteman.controller.refusals import NO_REFUSALS
 from pyminuteman.controller.status.snapshot import Observation, rfc3339
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import Destination, Protocol, ServiceKey
-from pyminuteman.ipvs.statistics import Connections
-from pyminuteman.membership import Record
+from pyminuteman.ipvs.statistics import Connections, unpacked
+from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.node import lazy_list, mark_view
+from pyminuteman.views.places import keys_of, places_of
+from pyminuteman.views.selection import Shown, whole
 from pyminuteman.views.since import backend_since
 from pyminuteman.views.vip_state import vip_state
-from pyminuteman.vips.choosing.host_names import keys_of
-from pyminuteman.vips.choosing.places import place_inside
+from pyminuteman.vips.choosing.places import place_inside, possible_places
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import Backend, BackendKey, ContainerKey, VIPKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.resolution import NO_LAST_RESORT, Exclusion, Reason, Resolution, override_targets
@@ -37,29 +38,37 @@ from pyminuteman.vips.table.slow_start import full_weight, kernel_scheduler
 _HELD_BACK: Final = "its removal is held back"
 
 
+class BackendsOfNode(schema.Backends, kw_only=True):
+    """The backends on one node."""
+
+    checked_only_there: list[str]
+    """The VIPs with a backend elsewhere whose health check no other live node runs."""
+
+
 def backends_view(
     observation: Observation,
-    keys: Iterable[VIPKey] | None = None,
+    shown: Iterable[Shown] | None = None,
     *,
     at: str = "",
     since: str | None = None,
     gone: Sequence[str] = (),
+    node: str | None = None,
 ) -> schema.Backends:
-    """Build ``/v1/backends``, with the VIPs in ``keys`` (None for all).
+    """Build ``/v1/backends``, with the VIPs and backends in ``shown`` (None for all).
 
-    ``at`` is the cursor of this response. Since the cursor ``since``, ``keys`` have changed and ``gone`` were removed.
+    ``at`` is the cursor of this response. Since the cursor ``since``, these have changed and ``gone`` were removed. ``node`` is
+    the label of the node that the request is about.
     """
-    builder, resolutions = _ViewBuilder(observation), observation.desired.resolutions
-    # Looking up all VIPs by key would take three times as long.
-    shown = resolutions.items() if keys is None else [(key, resolutions[key]) for key in keys if key in resolutions]
-    return schema.Backends(
-        vips=lazy_list(builder.vip(key, resolution) for key, resolution in shown),
+    builder = _ViewBuilder(observation)
+    view = schema.Backends(
+        vips=lazy_list(builder.vip(*row) for row in (whole(observation, None) if shown is None else shown)),
         refused=lazy_list(_refusal(builder.names, refusal) for refusal in observation.judgement.refusals),
         conflicts=[conflict.describe(builder.names) for conflict in observation.desired.conflicts],
         at=at,
         since=since,
         gone=list(gone),
     )
+    return view if node is None else BackendsOfNode(**vars(view), checked_only_there=builder.checked_only_by(node))
 
 
 def is_checked(observation: Observation, vip: VIPKey, backend: Backend, claims: Iterable[Claim]) -> bool:
@@ -109,35 +118,19 @@ class _ViewBuilder:
         self.observation = observation
         self.nodes = observation.nodes_by_address()
         self.names = observation.names()
-        self.claims: dict[VIPKey, list[Claim]] = {}
-        for claim in observation.judgement.accepted:
-            self.claims.setdefault(claim.vip.key, []).append(claim)
-        self.drains = by_address(observation.backend_drains, self.keys_of, self.backends_at)
-        self.weights = by_address(observation.weights, self.keys_of, self.backends_at)
+        self.claims = observation.index.claims(observation.judgement)
+        keys = partial(keys_of, observation)
+        self.drains = by_address(observation.backend_drains, keys, self.backends_at)
+        self.weights = by_address(observation.weights, keys, self.backends_at)
 
-    def keys_of(self, called: BackendKey) -> set[BackendKey]:
-        if isinstance(called, ContainerKey):
-            return {backend.key for _, backend in self.backends_at(called)}
-        return keys_of(called, (resolution.vip for resolution in self.observation.desired.resolutions.values()))
+    def backends_at(self, key: BackendKey) -> list[tuple[VIPKey, Backend]]:
+        return [(resolution.vip.key, backend) for resolution, backend in places_of(self.observation, (None, key))]
 
-    def backends_at(self, called: BackendKey) -> list[tuple[VIPKey, Backend]]:
-        return self._index.get(called, [])
-
-    @cached_property
-    def _index(self) -> dict[BackendKey, list[tuple[VIPKey, Backend]]]:
-        """The backends by address and by container. Only the overrides of containers need it."""
-        index: dict[BackendKey, list[tuple[VIPKey, Backend]]] = {}
-        for vip, resolution in self.observation.desired.resolutions.items():
-            for backend in resolution.vip.backends:
-                for called in filter(None, (backend.key, backend.container)):
-                    index.setdefault(called, []).append((vip, backend))
-        return index
-
-    def vip(self, key: VIPKey, resolution: Resolution) -> schema.VIP:
+    def vip(self, resolution: Resolution, backends: Sequence[Backend]) -> schema.VIP:
+        key = resolution.vip.key
         claims = self.claims.get(key, [])
         excluded = {exclusion.backend: exclusion for exclusion in resolution.exclusions}
         held = sum(exclusion.held for exclusion in excluded.values())
-        checks = (claim.shown_check for claim in claims if claim.check_kind is not None)
         name = vip_name(key)
         is_resolved = bool(resolution.services) and name in self.observation.desired.names
         return schema.VIP(
@@ -152,10 +145,10 @@ class _ViewBuilder:
             claimed_by=sorted({self.names(claim.node) for claim in claims}),
             failed_open=[str(failure.reason) for failure in resolution.failed_open],
             counts=schema.BackendCounts(len(resolution.vip.backends) - len(excluded), held, len(excluded) - held),
-            backends=lazy_list(self.backends(key, resolution, excluded)),
+            backends=lazy_list(self.backends(resolution, backends, excluded)) if backends else [],
             state=vip_state(resolution),
             dns_name=self.observation.full_name(name) if is_resolved else "",
-            settings=shown_settings(resolution.vip.settings, next(checks, None)),
+            settings=shown_settings(resolution.vip.settings, _shown_check(claims)),
             host_ports=[format_endpoint(port.address, port.port) for port in resolution.host_ports],
             title=resolution.vip.settings.title,
             outage=str(outage(resolution) or ""),
@@ -167,6 +160,8 @@ class _ViewBuilder:
         defining = {claim.node for claim in claims}
         if len(defining) <= 1:
             return {}
+        if all(claim.vip is claims[0].vip for claim in claims):
+            return {}  # equal copies share their VIP, which saves comparing their backends
         if all(self.runs_on(backend, claim.node) for claim in claims for backend in claim.vip.backends):
             return {}  # each host contributes its own backends, as with Docker
         listing: dict[BackendKey, set[str]] = {}
@@ -175,28 +170,59 @@ class _ViewBuilder:
                 listing.setdefault(backend.key, set()).add(claim.node)
         return {key: sorted(map(self.names, nodes)) for key, nodes in listing.items() if nodes != defining}
 
+    def checked_only_by(self, label: str) -> list[str]:
+        """The VIPs with a backend that stays when this node is off, but loses its health check."""
+        members = self.observation.members.values()
+        alive = {self.names(member.record.id) for member in members if member.status is MemberStatus.ALIVE}
+        alive.add(self.names(self.observation.me.id))
+        resolutions = self.observation.desired.resolutions.values()
+        return sorted(str(row.vip.key) for row in resolutions if self.is_checked_only_by(label, row.vip, alive))
+
+    def is_checked_only_by(self, label: str, vip: VIP, alive: set[str]) -> bool:
+        """This is the rule of "Who checks what" in docs/reference/failures.md."""
+        claims = self.claims.get(vip.key, ())
+        defining = {self.names(claim.node) for claim in claims}
+        if label not in defining:
+            return False
+        check, partly_listed = _shown_check(claims), self.partly_listed(claims)
+        if check is None and vip.key.protocol is not Protocol.TCP:
+            return False  # the default check says nothing about UDP
+        if check is not None and not check:
+            return False  # it is switched off
+        for backend in vip.backends:
+            host = self.nodes.get(backend.agent)
+            if host is not None and check is None:
+                continue  # its own host runs the default check
+            if host is not None and self.names(host.id) == label:
+                continue  # the backend goes with its host
+            listing = partly_listed.get(backend.key, defining) if partly_listed else defining
+            if alive.intersection(listing) == {label}:
+                return True
+        return False
+
     def runs_on(self, backend: Backend, node: str) -> bool:
         host = self.nodes.get(backend.agent or backend.address)
         return host is not None and str(host.id) == node
 
     def backends(
-        self, vip: VIPKey, resolution: Resolution, excluded: Mapping[BackendKey, Exclusion]
+        self, resolution: Resolution, backends: Sequence[Backend], excluded: Mapping[BackendKey, Exclusion]
     ) -> Iterator[schema.Backend]:
-        services = [service.key for service, _ in resolution.services]
-        rows = {BackendKey(row.address, row.port): row for _, destinations in resolution.services for row in destinations}
-        # Keyed by address and port, because a row's weight may have changed.
-        connections = {
-            (service, BackendKey(row.address, row.port)): stats.connections
-            for service in services
-            if service in self.observation.statistics
-            for row, stats in self.observation.statistics[service].destinations.items()
-        }
+        vip, services = resolution.vip.key, [service.key for service, _ in resolution.services]
+        here = self.observation.desired.own_addresses
+        addresses = {place.address for backend in backends for place in possible_places(backend, here)}
+        near = (row for _, destinations in resolution.services for row in destinations if row.address in addresses)
+        rows = {BackendKey(row.address, row.port): row for row in near}
+        places = {row.key: place for place, row in rows.items()}  # a row's key stays when its weight changes
+        connections: dict[tuple[ServiceKey, BackendKey], Connections] = {}
+        for service in filter(self.observation.statistics.__contains__, services):
+            reading = unpacked(self.observation.statistics[service], places)
+            connections |= {(service, places[row.key]): stats.connections for row, stats in reading.destinations.items()}
         all_fail = any(failure.reason is Reason.UNHEALTHY for failure in resolution.failed_open)
         kernel = _Kernel(services, rows, connections, all_fail, dict(resolution.slow_starts), failing(resolution))
         partly_listed = self.partly_listed(self.claims.get(vip, ()))
         held = self.observation.desired.held_back.get(vip)
         held_back = set() if held is None else held.keys
-        for backend in resolution.vip.backends:
+        for backend in backends:
             view = self.backend(vip, backend, excluded.get(backend.key), kernel, partly_listed.get(backend.key, []))
             if backend.key in held_back:
                 view = replace(view, detail="; ".join(filter(None, (view.detail, _HELD_BACK))))
@@ -291,6 +317,10 @@ class _ViewBuilder:
         if health is None:
             return None
         return schema.Health(health.healthy, health.reason, self.observation.moment.text(health.checked_at))
+
+
+def _shown_check(claims: Iterable[Claim]) -> object:
+    return next((claim.shown_check for claim in claims if claim.check_kind is not None), None)
 
 
 def _set_weight(weight: int, mark: Override) -> schema.SetWeight:

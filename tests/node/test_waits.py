@@ -10,8 +10,10 @@ import pytest
 from pyminuteman import VIP, Destination, HealthCheck, IPVSTable, ServiceKey, VIPSettings, open_node
 from pyminuteman.node import NoSuchThing, NotBalanced, NotDrained
 from pyminuteman.node.node import parts_of
+from pyminuteman.node.tasks import fresh_checks
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.calls import calls_of
 from tests.support.node.checked_vip import FIRST, HTTP, QUICK, SECOND, times_out, web
 from tests.support.node.one_vip import BOTH, ONE, TWO, WEB, member, rows
 from tests.support.node.operating import nowhere  # noqa: F401 - a fixture
@@ -45,17 +47,15 @@ async def test_an_old_result_does_not_make_a_backend_ready():
         await times_out(node.wait_ready, "fails its health check", backend=FIRST)
 
 
-async def test_the_wait_for_a_backend_of_many_vips_reads_only_their_services(monkeypatch):
-    def statistics(table, service=None, **options):
-        whole_tables.append(service is None)
-        return read(table, service, **options)
-
-    read, whole_tables = IPVSTable.statistics, []
+async def test_the_wait_for_a_backend_of_many_vips_checks_once_and_reads_the_kernel_once(monkeypatch):
     async with open_node(kernel=FakeKernel(), settings=QUICK) as node:
         await node.set_vips([VIP.tcp("198.18.0.1", port, [ONE]) for port in range(1, 21)])
-        monkeypatch.setattr(IPVSTable, "statistics", statistics)
         await node.wait_ready(FIRST)
-    assert whole_tables.count(False) >= 20 > whole_tables.count(True)
+        readings, checks = calls_of(monkeypatch, IPVSTable, "packed_statistics"), calls_of(monkeypatch, fresh_checks, "attempt")
+        await node.wait_ready(FIRST)
+        assert (len(readings), len(checks)) == (1, 1)
+        assert await parts_of(node).waits.why_not_checked(FIRST, "") == ""
+        assert len(checks) == 2
 
 
 async def test_the_error_says_what_else_is_in_the_way():

@@ -84,7 +84,8 @@ class HostPorts:
         self._runner.wake()
         with trio.move_on_after(_FINISH_SECONDS):
             while self._open:
-                if not controller.are_ports_in_use([await reconciler.statistics_for_drains()]):
+                ports = await reconciler.statistics_for_drains(dict.fromkeys(self._runner.state.host_ports))
+                if not controller.are_ports_in_use([ports or {}]):
                     break
                 await trio.sleep(_RETRY_SECONDS)
         self._is_leaving = True

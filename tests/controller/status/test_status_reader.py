@@ -146,7 +146,7 @@ async def test_a_node_is_served(tmp_path: Path) -> None:
         commands = Commands(node)
         subject = NodeAPI(
             events=node.events,
-            observe=StatusReader(runner=node, cluster="test", engine="gossip", zone="z").observe,
+            status=StatusReader(runner=node, cluster="test", engine="gossip", zone="z"),
             commands=commands,
             waits=double.waits,
             plain_config=lambda: {"a": 1},
