@@ -27,7 +27,7 @@ def vip(ctx: click.Context, _parameter: click.Parameter, incomplete: str) -> lis
     """Complete VIP keys, falling back to their other names."""
     from pyminuteman.cli.backends import names_of  # noqa: PLC0415 - circular import
 
-    vips = _fetch(ctx, "/v1/backends", "vips")
+    vips = _fetch(ctx, "/v1/backends?backend=", "vips")
     return _matching([entry["vip"] for entry in vips], incomplete) or _matching(
         [name for entry in vips for name in names_of(entry)], incomplete
     )

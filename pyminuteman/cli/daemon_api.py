@@ -13,6 +13,7 @@ from pyminuteman.cli.options import PATH
 
 T = TypeVar("T")
 _VERSION: Final = 1
+_TEXT_MAX: Final = 600
 
 socket_option: Final = click.option(
     "--socket",
@@ -28,13 +29,17 @@ socket_option: Final = click.option(
 """``--socket``; the verb gets it as ``path``."""
 
 
-def ask(client: DaemonClient, route: str, view: Callable[[Any], T]) -> tuple[Any, T]:
+def ask(client: DaemonClient, route: str, view: Callable[[Any], T], **query: str | None) -> tuple[Any, T]:
     """Fetch a version 1 route; return the response and ``view`` of it.
+
+    ``query`` asks for only a part, and its values may be None. The daemon may send more, so ``view`` must still choose.
 
     Raises:
         DaemonError: As for :meth:`DaemonClient.get`, or the response has an unexpected format.
     """
-    answer = client.get(route)
+    # A text that is this long, or is not Unicode, names nothing. It must still fit into a request.
+    given = {name: text[:_TEXT_MAX].encode(errors="replace").decode() for name, text in query.items() if text is not None}
+    answer = client.get(route, given)
     version = answer.get("version") if isinstance(answer, dict) else None
     if version != _VERSION:
         msg = (

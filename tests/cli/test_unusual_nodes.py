@@ -12,15 +12,15 @@ from pyminuteman.cli.members.forget import forget_command
 from pyminuteman.views.problems import wording
 
 
-def test_a_drain_goes_through_the_backends_of_a_vip_once() -> None:
+def test_a_drain_does_not_go_through_the_other_backends_of_a_vip() -> None:
     rows = [{"address": "10.0.0.5", "port": port, "state": "in"} for port in range(1, 6)]
     backends = MagicMock()
     backends.__iter__.return_value = rows
-    vip = {"vip": "tcp://198.18.0.1:80", "backends": backends}
+    vip = {"vip": "tcp://198.18.0.1:80", "backends": backends, "counts": {"in": len(rows)}}
     with patch.object(verbs, "backend_title"), patch.object(verbs, "state_word"):
         last = verbs._lines(verbs._Change("/v1/drain", {}, "", [(vip, row) for row in rows]), only_last=True)
     assert len(last) == len(rows)
-    assert backends.__iter__.call_count == 1
+    assert backends.__iter__.call_count == 0
 
 
 @pytest.mark.parametrize("name", ["web2", "-web2", "--yes", "web 2"])

@@ -58,7 +58,7 @@ def _label_of(client: DaemonClient, node: str) -> str | None:
     by_id = [label for identity, _, label, _ in listed if identity == node.lower()]
     absent = [label for _, name, label, status in listed if node in {name, label} and status != "alive"]
     # A node that another has replaced is not listed, and only its claims show its label.
-    unlisted = ask(client, "/v1/backends", claimants)[1] - {label for _, _, label, _ in listed}
+    unlisted = ask(client, "/v1/backends", claimants, backend="")[1] - {label for _, _, label, _ in listed}
     found = by_id or absent or sorted(label for label in unlisted if _is_label_of(label, node))
     if len(found) > 1:
         raise Stopped(f"{len(found)} absent nodes are called {node}: use one of {', '.join(map(shlex.quote, found))}")
@@ -83,7 +83,7 @@ def confirm_removal(application: Application, client: DaemonClient, name: str, a
     def only_its(answer: Any) -> list[str]:
         return [vip["vip"] for vip in answer["vips"] if vip["claimed_by"] == [name]]
 
-    _, vips = ask(client, "/v1/backends", only_its)
+    _, vips = ask(client, "/v1/backends", only_its, backend="")
     application.confirm(vips, f"{action}, and remove the VIPs that only it defines", yes=yes)
     for vip in vips if yes else ():
         err(clean(f"{vip} will be removed, because only {name} defines it"))
