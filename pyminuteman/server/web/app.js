@@ -1,6 +1,7 @@
 // Takes over the page that the server rendered, and keeps it up to date. It asks for new events every two seconds, which costs the daemon
-// little, and they say what to ask for again. Statistics and the open VIPs are asked for every three seconds; all else every half a minute,
-// for ages and links change without an event. The page is called live only while no answer is overdue.
+// little, and they say what to ask for again. Statistics and the open VIPs are asked for every three seconds, or less often if they have
+// thousands of backends. All else is asked for every half a minute, for ages and links change without an event.
+// The page is called live only while no answer is overdue.
 
 import { Feeds, isLoggedOut } from "./api.js";
 import { Backends } from "./backends.js";
@@ -15,6 +16,8 @@ import { VIPs } from "./vips.js";
 
 const EVENTS_MS = 2000;
 const COUNTERS_MS = 3000;
+const BACKENDS_PER_TURN = 2000; // the statistics of so many in each turn cost the daemon a hundredth of a processor
+const TURNS_MOST = 3; // a longer pause would leave gaps in the charts
 const ALL_MS = 30000;
 const WATCH_MS = 500;
 const THEMES = { system: "System", light: "Light", dark: "Dark" };
@@ -156,9 +159,14 @@ function themes() {
 themes();
 feeds.refresh(...Object.keys(URLS));
 setInterval(() => feeds.refresh("events"), EVENTS_MS);
+let turnsWaited = 0;
 setInterval(() => {
-  feeds.refresh("statistics");
-  refreshWatched(); // together, so that the daemon reads the kernel's counters once for both
+  turnsWaited += 1;
+  if (turnsWaited >= Math.min(vips.backendsOpened / BACKENDS_PER_TURN, TURNS_MOST)) {
+    turnsWaited = 0;
+    feeds.refresh("statistics");
+  }
+  refreshWatched();
 }, COUNTERS_MS);
 setInterval(showConnection, WATCH_MS); // a request that hangs causes no other call
 setInterval(refreshAll, ALL_MS);

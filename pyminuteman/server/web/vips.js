@@ -404,6 +404,13 @@ export class VIPs {
     return `?of=${open.map((line) => `&of=${encodeURIComponent(line.vip.vip)}`).join("")}`;
   }
 
+  // How many backends that request is for.
+  get backendsOpened() {
+    const all = [...this.lines.values()];
+    const open = all.filter((line) => line.element.open);
+    return (open.length > NAMED_MOST ? all : open).reduce((sum, line) => sum + size(line.vip), 0);
+  }
+
   get filtered() {
     return this.search.value.trim() !== "" || this.state.value !== "";
   }
