@@ -30,6 +30,8 @@ from pyminuteman.kv.operations import OperationT, SharedKey, SharedValue, ValueT
 NOT_COMPARED: Final = "not yet compared with a neighbour"
 NO_NEIGHBOUR: Final = "no neighbour is reachable"
 """The value of :attr:`Store.problem` on an isolated node."""
+FIRST_RELEASE_WITH_OLD_TOMBSTONES: Final = (0, 11)
+"""Earlier releases count each removed value against ``shared_keys_max`` for ``tombstone_seconds``, and then forget it."""
 
 
 class Entry(NamedTuple):
@@ -70,13 +72,14 @@ class StoreLimits:
     entries_max: int = 500_000
     """Maximum own entries of all nodes together (1 to 10,000,000). Four times as many are accepted from others."""
     shared_keys_max: int = 10_000
-    """Maximum shared values (1 to 1,000,000), including recently removed ones. Four times as many are accepted from others."""
+    """Maximum shared values (1 to 1,000,000). Four times as many are accepted from others."""
     shared_value_max_bytes: int = 65_536
     """Largest shared value (256 to 262,144), on the wire, including its metadata. Concurrent writes can exceed it."""
     lease_seconds: float = 60.0
     """How long entries outlive an owner that is down (0 to 86,400). If the owner leaves, they are dropped immediately."""
     tombstone_seconds: float = 86_400.0
-    """How long every removal of a shared value is remembered (60 to 31,536,000). Of older removals, the last 10,000 are."""
+    """How long removals of shared values are remembered (60 to 31,536,000), up to three times ``shared_keys_max`` of them.
+    Of earlier removals, the last 10,000 are."""
     watch_keys_max: int = 10_000
     """Changed keys that wait for one reader before they become "everything" (1 to 1,000,000)."""
 

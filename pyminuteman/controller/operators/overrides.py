@@ -7,7 +7,8 @@ An override by host name has the name's hash for the address, and ``named/`` bef
 The override of a container is stored at the address that was given, where 0.10.0 obeys it and can undo it. Its value names the
 container. It moves to a key below ``aside/`` if that address is needed for another override.
 
-Undoing writes an undo record in its place, so that every node can report who undid it. :func:`prune` removes that later.
+Undoing writes an undo record in its place, so that every node can report who undid it. :func:`prune` removes that later, and
+:func:`make_room` does so early if the store is getting full.
 
 Writes raise :class:`~pyminuteman.kv.errors.StoreError` if the store fails, and can be repeated.
 """
@@ -17,8 +18,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
 from hashlib import blake2b
+from heapq import nsmallest
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
@@ -27,9 +28,10 @@ import msgpack
 from pyminuteman._util.packing import packb
 from pyminuteman.addresses import NodeId, is_host_name
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, FIELDS_MAX, parse_key, plain_container, plain_key
+from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.kv.errors import TooManyKeys
 from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, SharedKey, SharedValue
-from pyminuteman.kv.store import Store
+from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership.records import MSGPACK_CAPS
 from pyminuteman.vips.choosing.containers import BoundKey, as_given, containers_of, orders_meant
 from pyminuteman.vips.model import WEIGHT_MAX, Backend, BackendKey, ContainerKey, VIPKey, canonical_name, check_port
@@ -43,14 +45,14 @@ _ASIDE: Final = "aside/"
 PREFIXES: Final = (DRAIN, WEIGHT, _NAMED, _ASIDE)
 _UNDONE_SECONDS: Final = 3600.0
 """How long undo records stay in the store, for nodes that see them late."""
+_FULL_SHARE: Final = 0.8
+"""Undo records may fill the store up to this share of its cap. The rest is for its other writers, and for concurrent ones."""
 _NODE: Final = f"{DRAIN}node/"
 _BACKEND: Final = f"{DRAIN}backend/"
 _VERSION: Final = 1
 _ON: Final = " on "
 _TEXT_MAX: Final = 500
 _VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, a VIP and a few containers
-_DECODED_KEPT: Final = 4096
-"""All overrides are read again after each change, and most of them have not changed."""
 _MAX_TIME: Final = 253_402_300_800.0  # the year 10000, which no RFC 3339 time has
 T = TypeVar("T")
 
@@ -181,41 +183,78 @@ def is_weight(name: str) -> bool:
     return name.removeprefix(_NAMED).removeprefix(_ASIDE).startswith(WEIGHT)
 
 
-def stored_overrides(shared: Callable[[str], Mapping[SharedKey, SharedValue]]) -> Overrides:
-    """Read all overrides. ``shared`` gives the store's shared values under a prefix."""
-    values: dict[SharedKey, SharedValue] = {}
-    for prefix in PREFIXES:
-        values.update(shared(prefix))
-    return read_overrides(values)
+class OverrideReader:
+    """Follows the overrides in a store, and decodes only those that change. Never raises, whatever other nodes wrote."""
+
+    def __init__(self) -> None:
+        self.overrides = Overrides()
+        self._values: dict[SharedKey, SharedValue] = {}
+        self._in_force: dict[str, tuple[OverrideTarget, _Record]] = {}
+        self._undone: dict[str, tuple[OverrideTarget, Override]] = {}
+        self._faults: dict[str, str] = {}
+
+    def update(self, store: StoreReader, changes: Changes) -> None:
+        """Read what has changed. ``overrides`` stays the same object if none of them has."""
+        if not changes.everything:
+            self.take({key: store.read(key) for key in changes.shared if key.name.startswith(PREFIXES)})
+            return
+        values: dict[SharedKey, SharedValue | None] = dict.fromkeys(self._values)
+        for prefix in PREFIXES:
+            values.update(store.shared(prefix))
+        self.take(values)
+
+    def take(self, values: Mapping[SharedKey, SharedValue | None]) -> None:
+        """Take these shared values, of which None is a removed one."""
+        changed = [key for key, value in values.items() if _is_override(key) and value != self._values.get(key)]
+        for key in changed:
+            self._replace(key, values[key])
+        if changed:
+            self.overrides = self._gathered()
+
+    def _replace(self, key: SharedKey, value: SharedValue | None) -> None:
+        for known in self._in_force, self._undone, self._faults:
+            known.pop(key.name, None)
+        if value is None:
+            del self._values[key]
+            return
+        self._values[key] = value
+        try:
+            record = _read(value)
+            target = _target_of(key.name, record)
+        except (ValueError, TypeError, msgpack.UnpackException) as error:
+            self._faults[key.name] = str(error)[:200]
+            return
+        if record.undone:
+            self._undone[key.name] = target, record.override
+            return
+        cuts = record.weight is not None and not is_weight(key.name)
+        self._in_force[key.name] = target, record._replace(override=replace(record.override, cuts=cuts))
+
+    def _gathered(self) -> Overrides:
+        node_drains: dict[NodeId, Override] = {}
+        backend_drains: dict[BackendTarget, Override] = {}
+        weights: dict[BackendTarget, tuple[int, Override]] = {}
+        for name in sorted(self._in_force):  # all nodes list them alike, in whatever order they arrived
+            target, record = self._in_force[name]
+            if isinstance(target, NodeId):
+                node_drains[target] = record.override
+            elif record.weight is None or record.override.cuts:
+                backend_drains[target] = record.override
+            else:
+                weights[target] = record.weight, record.override
+        faults = tuple(nsmallest(FAULTS_KEPT, self._faults.items()))
+        return Overrides(node_drains, backend_drains, weights, self._undone.copy(), len(self._faults), faults)
+
+
+def _is_override(key: SharedKey) -> bool:
+    return key.kind is Kind.REGISTER and key.name.startswith(PREFIXES)
 
 
 def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
     """Decode the overrides among shared values. Never raises, whatever other nodes wrote."""
-    node_drains: dict[NodeId, Override] = {}
-    backend_drains: dict[BackendTarget, Override] = {}
-    weights: dict[BackendTarget, tuple[int, Override]] = {}
-    undone: dict[str, tuple[OverrideTarget, Override]] = {}
-    malformed = 0
-    faults: list[tuple[str, str]] = []
-    for key, value in shared.items():
-        if key.kind is not Kind.REGISTER or not key.name.startswith(PREFIXES):
-            continue
-        try:
-            target, record = _decoded(key.name, value)
-        except (ValueError, TypeError, msgpack.UnpackException) as error:
-            malformed += 1
-            if malformed <= FAULTS_KEPT:
-                faults.append((key.name, str(error)[:200]))
-            continue
-        if record.undone:
-            undone[key.name] = target, record.override
-        elif isinstance(target, NodeId):
-            node_drains[target] = replace(record.override, cuts=record.weight is not None)
-        elif record.weight is None or not is_weight(key.name):
-            backend_drains[target] = replace(record.override, cuts=record.weight is not None)
-        else:
-            weights[target] = record.weight, record.override
-    return Overrides(node_drains, backend_drains, weights, undone, malformed, tuple(faults))
+    reader = OverrideReader()
+    reader.take(shared)
+    return reader.overrides
 
 
 async def drain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
@@ -248,7 +287,21 @@ async def clear_weight(
 
 async def prune(store: Store, undone: Mapping[str, tuple[OverrideTarget, Override]], now: float) -> None:
     """Remove those of these undo records that have served their time. ``now`` is in seconds of the epoch."""
-    for name in [name for name, (_, override) in undone.items() if override.at < now - _UNDONE_SECONDS]:
+    await _remove_undone(store, [name for name, (_, override) in undone.items() if override.at < now - _UNDONE_SECONDS])
+
+
+async def make_room(store: Store, undone: Mapping[str, tuple[OverrideTarget, Override]]) -> None:
+    """Remove the earliest of these undo records if the store is getting full, so that they never keep an override out.
+
+    They stay otherwise, because one of them may still have to end a drain that has not reached this node.
+    """
+    surplus = 1 + int(store.metrics()["store_shared_values"]) - int(_FULL_SHARE * store.limits.shared_keys_max)
+    if surplus > 0:
+        await _remove_undone(store, nsmallest(surplus, undone, key=lambda name: undone[name][1].at))
+
+
+async def _remove_undone(store: Store, names: Iterable[str]) -> None:
+    for name in names:
         key = SharedKey.register(name)
         value = store.read(key)
         if value is not None and _is_undone(value):  # it may have been drained again since
@@ -263,7 +316,7 @@ async def _set(store: Store, kind: str, target: OverrideTarget, override: Overri
         return
     vip, called = target
     outdated = []
-    for other_vip, other in _times(store, kind):
+    for other_vip, other in _times(store, kind, target):
         if other_vip != vip or not isinstance(other, BoundKey):
             continue
         other_key = _key(kind, (vip, other))
@@ -285,7 +338,7 @@ async def _copy(store: Store, source: SharedKey, destination: SharedKey) -> None
 
 
 async def _undo(store: Store, kind: str, target: OverrideTarget, override: Override, *, also_unseen: bool) -> None:
-    meant: Sequence[OverrideTarget] = [] if isinstance(target, NodeId) else orders_meant(target, _times(store, kind))
+    meant: Sequence[OverrideTarget] = [] if isinstance(target, NodeId) else orders_meant(target, _times(store, kind, target))
     for ended in meant:
         await store.update(_key(kind, ended), Assign(_packed(ended, override, None, undone=True)))
     if meant:
@@ -300,9 +353,17 @@ async def _undo(store: Store, kind: str, target: OverrideTarget, override: Overr
             await store.update(key, record)
 
 
-def _times(store: Store, kind: str) -> dict[BackendTarget, float]:
-    """When the present drains or weights of backends were given."""
-    overrides = stored_overrides(store.shared)
+def _times(store: Store, kind: str, target: BackendTarget) -> dict[BackendTarget, float]:
+    """When the present drains or weights were given that may have the target's address, or one of its containers."""
+    vip, called = target
+    related = store.shared(_ASIDE + kind)
+    key = _key(kind, (vip, as_given(called)))
+    if (at_address := store.read(key)) is not None:
+        related[key] = at_address
+    for container in containers_of(called):
+        name = packb(container.name)  # a search in the encoded values spares the decoding of all others
+        related |= {key: value for key, value in store.shared(kind).items() if isinstance(value, bytes) and name in value}
+    overrides = read_overrides(related)
     if kind == WEIGHT:
         return {target: override.at for target, (_, override) in overrides.weights.items()}
     return {target: override.at for target, override in overrides.backend_drains.items()}
@@ -369,18 +430,6 @@ class _Record(NamedTuple):
     weight: int | None
     target: BackendTarget | None
     undone: bool
-
-
-def _decoded(name: str, value: SharedValue) -> tuple[OverrideTarget, _Record]:
-    if not isinstance(value, bytes):
-        raise TypeError("no register")
-    return _decoded_register(name, value)
-
-
-@lru_cache(maxsize=_DECODED_KEPT)
-def _decoded_register(name: str, value: bytes) -> tuple[OverrideTarget, _Record]:
-    record = _read(value)
-    return _target_of(name, record), record
 
 
 def _target_of(name: str, record: _Record) -> OverrideTarget:

@@ -251,7 +251,9 @@ class EtcdStore:
                     f"{key}: {len(encoded)} bytes; a shared value may have at most {self._limits.shared_value_max_bytes}"
                 )
             if after is not None and before is None and self._index.shared_count >= self._limits.shared_keys_max:
-                raise TooManyKeys(f"there are {self._index.shared_count} shared values already, which is the limit")
+                raise TooManyKeys(
+                    f"there are {self._index.shared_count} shared values already. Remove some, or raise shared_keys_max"
+                )
             return encoded
 
         if not await self._session.change_shared(raw, partial(self._mirror.contents.get, raw), make):

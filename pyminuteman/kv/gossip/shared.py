@@ -4,7 +4,8 @@ Pure. Wall times are seconds since 1970.
 
 1. A state changes only by joins, so reordered and duplicated deltas make no difference.
 2. A value without live dots is a tombstone. It becomes *old* ``tombstone_seconds`` after its last change, by the writer's
-   timestamp, so at about the same time on all nodes. It then no longer counts against a limit.
+   timestamp, so at about the same time on all nodes. Tombstones never take the room of a value: if the table holds more
+   than :data:`MERGE_FACTOR` times its limit, the earliest ones become old at once.
 3. The newest :data:`OLD_TOMBSTONES_KEPT` old tombstones are kept and replicated. So a member that returns after any time finds
    proof of each removal, and nothing is ever dropped only because another member lacks it.
 4. The limits stop local writes. Concurrent writes can add up to more, so far more is accepted from other members.
@@ -13,7 +14,7 @@ Pure. Wall times are seconds since 1970.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from heapq import nsmallest
 from operator import itemgetter
 from typing import Final, NamedTuple
@@ -56,8 +57,13 @@ def _pack_joined(held: _Entry | None, delta: State, joined: State) -> tuple[byte
     return repack_state(joined, held.packed_dots, [*held.state.removed_by(delta), *delta.dots])
 
 
+def _earliest(count: int, tombstones: Mapping[SharedKey, int]) -> list[SharedKey]:
+    """All members choose the same ones, or they would send them to each other for ever."""
+    return [key for _, key in nsmallest(count, zip(tombstones.values(), tombstones, strict=True))]
+
+
 class SharedTable:
-    """One node's shared values. ``keys_max`` includes recent tombstones, and ``value_max_bytes`` limits the encoded state."""
+    """One node's shared values. ``value_max_bytes`` limits the encoded state. The length is without tombstones."""
 
     def __init__(self, actor: Actor, *, keys_max: int, value_max_bytes: int, tombstone_seconds: float) -> None:
         self.actor = actor
@@ -66,8 +72,9 @@ class SharedTable:
         self._tombstone_seconds = tombstone_seconds
         self._held: dict[SharedKey, _Entry] = {}
         self._names: list[tuple[str, SharedKey]] = []
-        """Of all values but the old tombstones; likewise ``_bytes``."""
+        """Of all values but the tombstones."""
         self._bytes = 0
+        """Of all values but the old tombstones."""
         self._by_hash: list[dict[bytes, SharedKey]] = [{} for _ in range(BUCKETS)]
         self._tombstones: dict[SharedKey, int] = {}
         """The recent ones, with the times of their last changes; likewise ``_old``."""
@@ -137,8 +144,12 @@ class SharedTable:
 
     # -- changing ------------------------------------------------------------------------------------------------------
 
-    def update(self, key: SharedKey, operations: Sequence[Operation], now: float) -> SharedState | None:
+    def update(
+        self, key: SharedKey, operations: Sequence[Operation], now: float, *, tombstones_count: bool = False
+    ) -> SharedState | None:
         """Change a value. Return the delta to multicast, or None if nothing changed.
+
+        ``tombstones_count`` is for 0.10.0, which would silently drop a value for which its tombstones leave no room.
 
         Raises TooManyKeys or ValueTooLarge at a limit, and InvalidOperationError if a counter would overflow.
         """
@@ -147,10 +158,15 @@ class SharedTable:
         delta = change(before, operations, actor=self.actor, floor=self._floor, now=now)
         if not delta.context:
             return None
-        if not self._counts(key) and len(self) >= self._keys_max:
+        if not before.dots and len(self) >= self._keys_max:
             raise TooManyKeys(
-                f"{key} would be one more than {self._keys_max} shared values ({self.tombstones} of them removed ones, "
-                f"which count for {self._tombstone_seconds:g} s)"
+                f"{key} would be one more than {self._keys_max} shared values. Remove some, or raise shared_keys_max"
+            )
+        is_full_for_older = tombstones_count and len(self) + self.tombstones >= self._keys_max
+        if is_full_for_older and not self._is_recent(key):
+            raise TooManyKeys(
+                f"{key} would be one more than {self._keys_max} shared values for the members with release 0.10.0, which also "
+                f"count {self.tombstones} removed ones. Upgrade those members, or raise shared_keys_max"
             )
         after = before.join(delta)
         packed, packed_dots = _pack_joined(held, delta, after)
@@ -192,9 +208,11 @@ class SharedTable:
     def collect(self, now: float) -> None:
         for key in [key for key, at in self._tombstones.items() if now >= at + self._tombstone_seconds]:
             self._make_old(key)
+        if (surplus := len(self) + self.tombstones - MERGE_FACTOR * self._keys_max) > 0:
+            for key in _earliest(surplus, self._tombstones):
+                self._make_old(key)
         if (surplus := len(self._old) - OLD_TOMBSTONES_KEPT) > 0:
-            # All members choose the same ones, or they would send them to each other for ever.
-            for _, key in nsmallest(surplus, zip(self._old.values(), self._old, strict=True)):
+            for key in _earliest(surplus, self._old):
                 self._forget(key)
 
     # -- internals -----------------------------------------------------------------------------------------------------
@@ -202,7 +220,8 @@ class SharedTable:
     def _key_of(self, hashed: bytes) -> SharedKey | None:
         return self._by_hash[bucket_of(hashed)].get(hashed)
 
-    def _counts(self, key: SharedKey) -> bool:
+    def _is_recent(self, key: SharedKey) -> bool:
+        """Whether it is a value or a recent tombstone."""
         return key in self._held and key not in self._old
 
     def _refusal(self, reason: str) -> Refusal:
@@ -210,9 +229,10 @@ class SharedTable:
         return Refusal(reason)
 
     def _check_room(self, key: SharedKey, state: State, size: int) -> None:
-        before = self._held[key].size if self._counts(key) else 0
+        before = self._held[key].size if self._is_recent(key) else 0
         keys_max = MERGE_FACTOR * self._keys_max
-        if not before and len(self) >= keys_max:
+        is_new_value = bool(state.dots) and (not before or key in self._tombstones)
+        if is_new_value and len(self) >= keys_max:
             raise self._refusal(f"there are over {keys_max} shared values. Remove some, or raise shared_keys_max")
         if size > MERGED_MAX_BYTES or max(len(state.dots), len(state.context)) > LIST_MAX:
             raise self._refusal(f"{key} would have over {MERGED_MAX_BYTES} bytes or {LIST_MAX} elements. Remove some of them")
@@ -226,7 +246,6 @@ class SharedTable:
         self._old[key] = self._tombstones.pop(key)
         self._hashes_of_old.toggle(bucket_of(hash_of_key(key)), held.hash)
         self._bytes -= held.size
-        del self._names[bisect_left(self._names, (key.name, key))]
         room = self._value_max - held.size
         if room < max(_ROOM_MIN_BYTES, self._value_max // 8):  # its writers' many lives would block that name for good
             self._forget(key)
@@ -248,10 +267,8 @@ class SharedTable:
         held = self._held.get(key)
         if held is None:
             self._by_hash[bucket][hashed] = key
-            insort(self._names, (key.name, key))
         elif self._old.pop(key, None) is not None:
             self._hashes_of_old.toggle(bucket, held.hash)
-            insort(self._names, (key.name, key))
         else:
             self._bytes -= held.size
         if held is not None:
@@ -264,7 +281,12 @@ class SharedTable:
             self._tombstones.pop(key, None)
         else:
             self._tombstones[key] = state.changed_at
-        if state.dots or (held is not None and held.state.dots):
+        was_value = held is not None and bool(held.state.dots)
+        if state.dots and not was_value:
+            insort(self._names, (key.name, key))
+        if was_value and not state.dots:
+            del self._names[bisect_left(self._names, (key.name, key))]
+        if state.dots or was_value:
             self.changed.add(key)
         self.unstored.add(key)
-        assert len(self._held) == len(self._names) + len(self._old), "each value is found by its name"
+        assert len(self._held) == len(self._names) + self.tombstones + len(self._old), "each value is found by its name"

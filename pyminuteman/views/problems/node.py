@@ -10,11 +10,14 @@ from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.controller.claims.edits import Kept
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status.snapshot import Observation, RunnerStatus
-from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
+from pyminuteman.kv.store import FIRST_RELEASE_WITH_OLD_TOMBSTONES, NO_NEIGHBOUR, NOT_COMPARED
 from pyminuteman.membership import MemberStatus
+from pyminuteman.membership.records import is_older
 from pyminuteman.views.problems.wording import LISTED_MAX, Found, rest
 
 KERNEL_STATES: Final = ("waiting", "running", "held", "failing")
+_NEARLY_FULL: Final = 0.9
+"""Undo records give way below this share of the cap, so they never cause the problem."""
 
 
 def source_state(runner: RunnerStatus) -> str:
@@ -88,11 +91,36 @@ def _kept(kept: Sequence[Kept]) -> str:
     )
 
 
+def _of_full_store(observation: Observation) -> Found:
+    cap = observation.store.shared_keys_max
+    values = int(observation.store_metrics.get("store_shared_values", 0))
+    removed = int(observation.store_metrics.get("store_shared_tombstones", 0))
+    effect = f"At {cap:,}, new drains and weights are refused"
+    setting = "raise store.limits.shared_keys_max on all nodes"
+    if values >= _NEARLY_FULL * cap:
+        text = (
+            f"the store holds {counted(values, 'shared value')}, such as drains and weights. {effect}. "
+            f"Undo those that 'minuteman drain list' shows and that you no longer need, or {setting}"
+        )
+        yield "store", text
+        return
+    if values + removed < _NEARLY_FULL * cap:
+        return
+    records = [*(member.record for member in observation.members.values()), *observation.unlisted]
+    if older := sorted(record.name for record in records if is_older(record, FIRST_RELEASE_WITH_OLD_TOMBSTONES)):
+        text = (
+            f"the store holds {values + removed:,} shared values for {abbreviate(older)}, whose release also counts "
+            f"the drains and weights that were undone in the last day. {effect}. Upgrade those nodes, or {setting}"
+        )
+        yield "store", text
+
+
 def of_parts(observation: Observation) -> Found:
     """Problems of the store, the sources and the host, and those that other parts have reported."""
     is_alone = observation.isolation or any(member.status is MemberStatus.UNHEARD for member in observation.members.values())
     if observation.store.problem and not (is_alone and observation.store.problem in {NOT_COMPARED, NO_NEIGHBOUR}):
         yield "store", observation.store.problem
+    yield from _of_full_store(observation)
     for runner in observation.runners:
         yield from _of_source(runner)
     for step in observation.host:

@@ -137,7 +137,7 @@ async def test_a_newcomer_of_the_last_release_is_not_taken_for_ready(monkeypatch
         (first,) = await cluster.ready(1)
         await first.update(CONFIG, Assign(bytes(5000)))
         cluster.block_tcp()
-        monkeypatch.setattr(replica, "_FIRST_RELEASE_WITH_OLD_TOMBSTONES", (999,))
+        monkeypatch.setattr(replica, "FIRST_RELEASE_WITH_OLD_TOMBSTONES", (999,))
         older, store = await cluster.store(2), await cluster.store(3)
         older._replica.first_sync.is_ready = True  # it says no distance, as 0.10.0 does
         await trio.sleep(20)
@@ -225,7 +225,7 @@ async def test_a_value_that_the_membership_cannot_carry_shows_too():
 @on_virtual_clock
 async def test_a_member_of_the_last_release_is_not_sent_old_tombstones_for_ever(monkeypatch):
     async with members() as cluster:
-        monkeypatch.setattr(replica, "_FIRST_RELEASE_WITH_OLD_TOMBSTONES", (999,))
+        monkeypatch.setattr(replica, "FIRST_RELEASE_WITH_OLD_TOMBSTONES", (999,))
         one, other = await cluster.ready(2)
         for operation in Assign(b"1"), Remove():
             await one.update(CONFIG, operation)

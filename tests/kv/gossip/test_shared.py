@@ -81,7 +81,7 @@ def test_an_old_tombstone_counts_against_no_limit_and_still_removes() -> None:
     tell(other, one.update(SET, [AddElement(b"a")], NOW))
     one.update(SET, [Remove()], NOW)
     one.collect(NOW + 99)
-    assert (one.tombstones, len(one), one.values("")) == (1, 1, {})
+    assert (one.tombstones, len(one), one.values("")) == (1, 0, {})
     one.collect(NOW + 100)
     assert (one.tombstones, len(one)) == (0, 0)
     assert one.hashes_without_old().root == table().hashes.root
@@ -97,6 +97,39 @@ def test_an_old_tombstone_counts_against_no_limit_and_still_removes() -> None:
     assert one.hashes.root == newcomer.hashes.root == other.hashes.root
     with pytest.raises(TooManyKeys):
         one.update(SET, [AddElement(b"b")], NOW + 9999)
+
+
+def test_removals_take_no_room_and_the_earliest_become_old_when_there_are_many() -> None:
+    one, other, away = (table(number, keys_max=2) for number in range(3))
+    for number in range(20):
+        key = SharedKey.flag(str(number))
+        news = one.update(key, [Enable()], NOW + number)
+        tell(other, news, one.update(key, [Remove()], NOW + number))
+        if not number:
+            tell(away, news)
+    for each in one, other:
+        each.collect(NOW + 20)
+    assert (one.tombstones, other.tombstones, other.refused) == (8, 8, 0)
+    tell(other, *everything(away))
+    tell(away, *everything(other))
+    assert away.values("") == other.values("") == {}
+    assert one.hashes.root == other.hashes.root == away.hashes.root
+
+
+def test_a_removed_value_needs_room_to_come_back() -> None:
+    one = table(keys_max=1)
+    for key, operation in (FLAG, Enable()), (FLAG, Remove()), (SET, AddElement(b"a")):
+        one.update(key, [operation], NOW)
+    with pytest.raises(TooManyKeys):
+        one.update(FLAG, [Enable()], NOW)
+
+
+def test_nothing_is_written_that_the_last_release_would_drop() -> None:
+    one = table(keys_max=1)
+    for operation in Enable(), Remove(), Enable(), Remove():
+        one.update(FLAG, [operation], NOW, tombstones_count=True)
+    with pytest.raises(TooManyKeys, match="also count 1 removed ones"):
+        one.update(SET, [AddElement(b"a")], NOW, tombstones_count=True)
 
 
 def test_all_keep_the_same_old_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
