@@ -88,8 +88,7 @@ class DesiredStateBuilder:
         """What the policy would leave of a claim that is not in the table yet."""
         rivals = [
             other
-            for other in self.claims.claims_at(place_of(claim.vip.key))
-            if other.claimant != claim.claimant
+            for other in self.claims.rivals_at(place_of(claim.vip.key), claim.claimant)
             if (other.node, other.source) != (claim.node, claim.source)  # the new state of its source replaces that one
         ]
         accepted = self.policy.judge([claim, *rivals], self.hosts).accepted

@@ -94,7 +94,7 @@ class DrainWatch:
             tables.append(table or {})
         if endpoints != self._controller.endpoints_to_read(drains):
             return 0.0  # a drain may now cover a backend that was not read, and would look finished
-        left = {target for target in drains if self._controller.has_connections(target, tables)}
+        left = self._controller.with_connections(drains, tables)
         reports = {
             drain_reports.report_key(target): drain_reports.report(drain, connected=target in left, cut=self._count_cut(target))
             for target, drain in drains.items()

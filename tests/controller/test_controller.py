@@ -164,7 +164,7 @@ def test_a_drain_is_about_the_connections_that_it_covers() -> None:
         return found
 
     def left(drained: OverrideTarget, weight: int = 0, active: int = 1) -> bool:
-        return node.controller.has_connections(drained, [{}, table(weight, active)])
+        return drained in node.controller.with_connections([drained], [{}, table(weight, active)])
 
     assert [left((None, backend)), left((WEB, backend)), left((API, backend)), left(OTHER)] == [True, True, False, True]
     assert not left((None, backend), active=0)
@@ -175,7 +175,7 @@ def test_a_drain_is_about_the_connections_that_it_covers() -> None:
     port = ServiceKey.tcp("10.0.0.1", 5000)
     node.controller.host_ports, node.controller.drains_ports = lambda: {port: WEB}, lambda: True
     node.look()
-    assert node.controller.has_connections(ME, [{port: table(0, 1)[SERVICE]}]), "a drained port still has a client"
+    assert node.controller.with_connections([ME], [{port: table(0, 1)[SERVICE]}]), "a drained port still has a client"
 
 
 def test_a_probe_does_not_restore_a_possibly_drained_backend() -> None:

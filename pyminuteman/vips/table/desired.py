@@ -85,6 +85,7 @@ class DesiredTable:
         self._lacked_docker_proxy = False
         self._host_addresses: frozenset[str] = frozenset()
         self._host_ports: Mapping[ServiceKey, VIPKey] = {}
+        self._ports_by_vip: dict[VIPKey, list[ServiceKey]] = {}
         self._drained_ports: frozenset[ServiceKey] = frozenset()
         self._are_ports_cut = False
         self._book = AddressBook() if book is None else book
@@ -247,7 +248,9 @@ class DesiredTable:
         self._are_ports_cut = are_cut
         if ports != self._host_ports:
             self._dirty.update(key for _, key in ports.items() ^ self._host_ports.items() if key in self._vips)
-            self._host_ports = dict(ports)
+            self._host_ports, self._ports_by_vip = dict(ports), {}
+            for port, key in ports.items():
+                self._ports_by_vip.setdefault(key, []).append(port)
 
     def set_near(self, near: Mapping[str, frozenset[str]]) -> None:
         """Set :attr:`Conditions.near`."""
@@ -308,10 +311,7 @@ class DesiredTable:
         host = key.host
         addresses = [host] if isinstance(host, str) else [self._book.address(host, family) for family in self._book.families]
         own = [ServiceKey(key.protocol, address, key.port) for address in addresses if address is not None]
-        return own + self._ports_of(key)
-
-    def _ports_of(self, key: VIPKey) -> list[ServiceKey]:
-        return [port for port, vip in self._host_ports.items() if vip == key]
+        return own + self._ports_by_vip.get(key, [])
 
     def claims_on(self, key: VIPKey) -> Sequence[Claim]:
         return self._claims.get(key, ())
@@ -434,7 +434,7 @@ class DesiredTable:
             is_running = before is not None or not self._has_refreshed  # a restart repeats no slow start
             resolution = self._slow_starts.apply(resolution, here, is_running=is_running)
             resolution = without_lossy_ops(resolution, self.masquerading, here)
-            if ports := self._ports_of(key):
+            if ports := self._ports_by_vip.get(key):
                 resolution = _with_host_ports(resolution, ports)
             if before is not None:
                 resolution = _reuse_unchanged(before, resolution)

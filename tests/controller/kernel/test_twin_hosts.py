@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from pyminuteman.controller.kernel.held_back import known_out, packed_endpoint
-from pyminuteman.controller.operators.drain_reports import has_connections
+from pyminuteman.controller.operators.drain_reports import endpoints_in_use, has_connections
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, ServiceKey
 from pyminuteman.testing import FakeKernel
 from pyminuteman.vips.address_book import AddressBook
@@ -31,9 +33,9 @@ def test_a_drain_waits_for_its_own_container_and_not_for_the_twin(drained, row, 
     table = IPVSTable(scope=Scope.everything(), backend=kernel)
     table.converge(state.services)
     kernel.connect(SERVICE, Destination(other.address, other.port), active=1)
-    assert not has_connections([(WEB, drained)], state, [table.statistics()])
+    assert not has_connections([(WEB, drained)], state, partial(endpoints_in_use, [table.statistics()]))
     kernel.connect(SERVICE, Destination(row.address, row.port), active=1)
-    assert has_connections([(WEB, drained)], state, [table.statistics()])
+    assert has_connections([(WEB, drained)], state, partial(endpoints_in_use, [table.statistics()]))
 
 
 def test_the_twin_of_a_drained_container_is_still_guarded_against_large_losses() -> None:

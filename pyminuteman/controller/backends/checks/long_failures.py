@@ -34,7 +34,6 @@ from pyminuteman.controller.backends.evidence.shared_results import (
     key_of_result,
     keys_of_failure,
     parse_key,
-    prefix_of,
 )
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import Protocol
@@ -132,7 +131,8 @@ class LongFailures:
         self._of_last_run = {key: mark for key, mark in self._of_last_run.items() if key not in claimed}
         self.resumed = claimed.keys()
         self.again_at = min((now + LONG_SECONDS - count.seconds for count in counts.values() if count.is_running), default=inf)
-        return frozenset(pair for pair in marks if not roles.is_primary(pair[1], decision.known.of_vips, self._table))
+        primaries = {key for key in {key for _, key in marks} if roles.is_primary(key, decision.known.of_vips, self._table)}
+        return frozenset(pair for pair in marks if pair[1] not in primaries)
 
     def outline(self) -> object:
         """A value that changes with the marks."""
@@ -154,13 +154,10 @@ class LongFailures:
         """The keys of the last run's marks whose backends are in the table now."""
         if now >= self._of_last_run_until:
             self._of_last_run = {}
-        return {key: pair for key in self._of_last_run if (pair := self._pair_of(key)) is not None}
-
-    def _pair_of(self, key: str) -> Pair | None:
-        prefix, backend = parse_key(key)
-        if backend is None:
-            return None
-        return next(((vip, backend) for vip in self._table.vips_with(backend) if prefix_of(vip, LONG_FAILURE) == prefix), None)
+        keys: dict[str, Pair] = {}
+        for backend in {backend for _, backend in map(parse_key, self._of_last_run) if backend is not None}:
+            keys |= {key_of_result((vip, backend), LONG_FAILURE): (vip, backend) for vip in self._table.vips_with(backend)}
+        return {key: keys[key] for key in self._of_last_run if key in keys}
 
     def _failing(self, decision: Decision) -> set[Pair]:
         """The backends that fail a check, without the many that a dead host's default checks only find closed."""

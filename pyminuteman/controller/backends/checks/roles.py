@@ -9,22 +9,25 @@ from collections import Counter
 from collections.abc import Mapping
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.evidence.shared_results import Pair, VIPVerdict
+from pyminuteman.controller.backends.evidence.shared_results import NO_VERDICT, Pair, VIPVerdict
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.model import VIP, BackendKey
 from pyminuteman.vips.table.desired import DesiredTable
 
 
 def of_other_vips(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> frozenset[Pair]:
     """The backends that fail one VIP's check and pass another's, where one of the two says that the wrong backend matters."""
-    found: set[Pair] = set()
-    for vip, key in _with_verdict(verdicts, Verdict.BAD):
-        for other in table.vips_with(key):
-            if verdicts.get((other, key), VIPVerdict()).verdict is not Verdict.GOOD:
-                continue
-            if table.vips[vip].settings.refuses or table.vips[other].settings.refuses:
-                found.add((vip, key))
-    return frozenset(found)
+    failing = _with_verdict(verdicts, Verdict.BAD)
+    passing: set[BackendKey] = set()
+    passing_strictly: set[BackendKey] = set()
+    for key in {key for _, key in failing}:  # once for each backend, which may serve thousands of VIPs
+        for vip in _vips_passed(key, verdicts, table):
+            passing.add(key)
+            if vip.settings.refuses:
+                passing_strictly.add(key)
+    return frozenset(
+        (vip, key) for vip, key in failing if key in passing_strictly or (key in passing and table.vips[vip].settings.refuses)
+    )
 
 
 def possible_replicas(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> set[Pair]:
@@ -47,12 +50,19 @@ def possible_replicas(verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) 
 
 def is_primary(key: BackendKey, verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> bool:
     """Whether it is the only backend that passes the check of a VIP which refuses when all fail."""
+    for vip in _vips_passed(key, verdicts, table):
+        others = (backend.key for backend in vip.backends if backend.key != key)
+        if vip.settings.refuses and not any(_passes((vip.key, other), verdicts) for other in others):
+            return True
+    return False
 
-    def passes(vip: VIPKey, backend: BackendKey) -> bool:
-        return verdicts.get((vip, backend), VIPVerdict()).verdict is Verdict.GOOD
 
-    strict = (table.vips[vip] for vip in table.vips_with(key) if table.vips[vip].settings.refuses and passes(vip, key))
-    return any(sum(passes(vip.key, backend.key) for backend in vip.backends) == 1 for vip in strict)
+def _vips_passed(key: BackendKey, verdicts: Mapping[Pair, VIPVerdict], table: DesiredTable) -> list[VIP]:
+    return [table.vips[vip] for vip in table.vips_with(key) if _passes((vip, key), verdicts)]
+
+
+def _passes(pair: Pair, verdicts: Mapping[Pair, VIPVerdict]) -> bool:
+    return verdicts.get(pair, NO_VERDICT).verdict is Verdict.GOOD
 
 
 def _with_verdict(verdicts: Mapping[Pair, VIPVerdict], verdict: Verdict) -> list[Pair]:

@@ -95,6 +95,7 @@ class Verdicts:
         self._faults: list[Fault] = []
         """Both are of the decision that is being made."""
         self._claimants = table.claimants
+        self._vips_by_prefix = self._index_vips
         self._published: dict[str, tuple[str, BackendKey | None, Said]] = {}
         """The results of default checks, by key: the part before the backend, the backend, and the values."""
         self._own_checks = VIPVerdicts(table, self._me, fall_seconds)
@@ -152,6 +153,7 @@ class Verdicts:
         """``own`` has the results of this node's checks that belong to one VIP."""
         self._nodes, self._faults, self._copies = nodes, [], {}
         self._claimants = cache(self._table.claimants)  # a backend may serve thousands of VIPs
+        self._vips_by_prefix = cache(self._index_vips)
         of_defaults = yield from self._accepted()
         # Cuts are decided after the checks, so only the previous ones can say which failures this host's link may have caused.
         checks = yield from self._own_checks.deciding(own, nodes, previous.cuts.unfounded, now)
@@ -177,14 +179,14 @@ class Verdicts:
             return [(vip, node) for vip in claimants for node in nodes if str(node) in claimants[vip]]
         if prefix == UNHEALTHY:
             return [(vip, node) for node in nodes for vip in self._vips_on_host(key, backend, node)]
-        return [
-            (vip, node)
-            for vip in self._table.vips_with(backend)
-            if prefix == prefix_of(vip, COPY)
-            if not self._has_checker(vip, backend)
-            for node in nodes
-            if node in self._nodes.copiers.get(vip, ())
-        ]
+        vip = self._vips_by_prefix(backend).get(prefix)
+        if vip is None or self._has_checker(vip, backend):
+            return []
+        return [(vip, node) for node in nodes if node in self._nodes.copiers.get(vip, ())]
+
+    def _index_vips(self, backend: BackendKey) -> dict[str, VIPKey]:
+        """The VIPs of a backend, by how the keys of their copied results begin."""
+        return {prefix_of(vip, COPY): vip for vip in self._table.vips_with(backend)}
 
     def _vips_on_host(self, key: str, backend: BackendKey, node: NodeId) -> list[VIPKey]:
         """The VIPs that have this backend on a node's host. Containers' addresses repeat across hosts."""

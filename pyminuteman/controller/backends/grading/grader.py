@@ -75,10 +75,12 @@ class Grader:
         self._unlike_siblings: set[Pair] = set()
         self._good_siblings: dict[tuple[VIPKey, int], bool] = {}
         """By VIP and address family, within one decision. Each failing backend would search its VIP again."""
+        self._spare: set[BackendKey] = set()
+        """The backends on probation that some VIP does without, within one decision. Each of their VIPs would search again."""
 
     def deciding(self, known: Knowledge, previous: Decision, now: float) -> Pieces[Decision]:
         """Decide, and schedule probes. The table must not change meanwhile. A probe that ends causes another decision."""
-        self._known, self._again_at = known, inf
+        self._known, self._again_at, self._spare = known, inf, set()
         hosts = self._hosts = self._host_states.decide(known, previous.hosts, now)
         self._draft.decision = replace(previous, known=known, hosts=hosts)
         self._drained.decide(hosts, previous, now)
@@ -366,10 +368,12 @@ class Grader:
         self._probes.share_strain(probed)
         for key, probes in probed.items():
             self._limit_own_path(self._table.backend(vip.key, key), now)
-            if not probes.is_on_probation:
+            if not probes.is_on_probation or key in self._spare:
                 continue
             if all(self._table.takes_connections(other, key) for other in self._table.vips_with(key)):
                 self._probes.forgive(key)  # it was needed
+            else:
+                self._spare.add(key)
         silent = {key: probes for key, probes in probed.items() if probes.result is Result.SILENT}
         found = {family: self._siblings(vip, silent, now, family=family) for family in (IPV4, IPV6)}
         if self._hosts.away and not are_interchangeable(vip.settings):  # otherwise the search would change no grade
