@@ -33,5 +33,5 @@ def scheduler_meant(name: str) -> str:
         return ""
     from difflib import get_close_matches  # noqa: PLC0415 - slow to import, and seldom needed
 
-    name = name.lower()
+    name = name[:100].lower()  # the comparison takes 40 bytes for each character
     return _ALIASES.get(name) or "".join(get_close_matches(name, SCHEDULERS, 1, 0.75))

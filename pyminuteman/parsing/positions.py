@@ -32,7 +32,7 @@ _TOML_TOKEN: Final = re.compile(
 _JSON_TOKEN: Final = re.compile(r'"[^"]*"|[^\s\[\]{}:,"]+|[\[\]{}:,\n]')
 
 
-def _without_escapes(text: str) -> str:
+def without_escapes(text: str) -> str:
     """A text of the same length, in which every double quote of a string that has escapes is a real one."""
     return text.replace("\\\\", "__").replace('\\"', "__")
 
@@ -47,7 +47,7 @@ def toml_lines(text: str) -> Lines:
     lines: dict[Place, int] = {}
     counts: dict[Place, int] = {}
     table: Place = ()
-    for number, statement in _statements(_without_escapes(text)):
+    for number, statement in _statements(without_escapes(text)):
         opening = "[[" if statement.startswith("[[") else "[" if statement.startswith("[") else ""
         keys = _keys(statement[len(opening) :])
         base = () if opening else table
@@ -116,7 +116,7 @@ def _json_places(text: str) -> Iterator[tuple[Place, int]]:
     stack: list[str | int] = []  # the current key or index of each open object or array
     line = 1
     key = ""
-    for match in _JSON_TOKEN.finditer(_without_escapes(text)):
+    for match in _JSON_TOKEN.finditer(without_escapes(text)):
         lexeme = match[0]
         if lexeme == "\n":
             line += 1

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import difflib  # noqa: F401 - its import would count as the memory of a scheduler's name
 import tomllib
+import tracemalloc
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -34,6 +37,37 @@ def test_a_key_with_many_parts_is_refused(line: str, part: str) -> None:
 def test_dots_outside_of_keys_do_not_count(value: str) -> None:
     text = "x = " + value.replace("DOTS", "a." * 40)
     assert parse("toml", text, "F") == tomllib.loads(text)
+
+
+@pytest.mark.parametrize(
+    ("line", "piece"),
+    [
+        ('title = "LONG"', "a\\n"),
+        ('title = """LONG"""', '\\"'),
+        ("title = '''LONG'''", "'a"),
+        ("scheduler = 'LONG'", "a"),
+        ("port = LONG", "1"),
+        ("port = 1.LONG", "1_1"),
+        ("port = 0xLONG", "f"),
+    ],
+)
+def test_a_long_value_takes_only_a_few_times_its_size(line: str, piece: str) -> None:
+    text = f"# {'.' * 40}\nlisten = 'tcp://198.18.0.1:80'\n" + line.replace("LONG", piece * 20_000)
+    tracemalloc.start()
+    try:
+        with suppress(ConfigurationError, SourceError):
+            parse_vip(parse("toml", text, "F"), "F")
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 20 * len(text)
+
+
+def test_many_digits_are_refused_only_in_a_number() -> None:
+    digits = "1" * 10_001
+    assert parse("toml", f"a = '{digits}' # {digits}", "F") == {"a": digits}
+    with pytest.raises(ConfigurationError, match="line 2: a number has more than 10,000 digits"):
+        parse("toml", f"a = '{digits}'\nb = {digits}", "F")
 
 
 @pytest.mark.parametrize("value", ["{},", '"text",'])
