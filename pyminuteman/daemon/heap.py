@@ -46,7 +46,8 @@ async def collect_daily() -> None:
     """Run full garbage collections daily instead of by allocation count, until cancelled.
 
     A full collection stops all threads: 0.16 s with 10,000 backends in the cluster, 1.2 s with 100,000. Young generations are
-    collected as usual, which was enough for all cycles made by checks, requests and changes.
+    collected as usual, but they miss whatever has lived through a wait. So checks, requests and changes must make no cycles,
+    and those of trio's TLS streams are broken by hand.
     """
     young, middle, old = gc.get_threshold()
     gc.set_threshold(young, middle, _NEVER)
