@@ -19,6 +19,9 @@ from tests.soak.steps import Document, Kind, Step
 STEADY_VIP: Final = "11.0.0.1:80"
 PORTS: Final = (8000, 8001)
 """Every node has backends at these, also where its source does not say so."""
+FROZEN_VIP: Final = "11.0.0.2:443"
+FROZEN_PORTS: Final = range(9000, 9008)
+"""Node 0 checks its frozen servers at these with HTTPS. All of them fail, so all stay in use."""
 SCENARIOS_PER_ROUND: Final = 3
 _WINDOW_SECONDS: Final = 8.0
 _SHARED_VIPS: Final = tuple(f"11.0.200.{number}:80" for number in range(1, 9))
@@ -32,7 +35,8 @@ _LOST_ROUNDS: Final = 4
 
 def first_document(node: int) -> Document:
     """What a node's source says at the beginning: a part of the steady VIP, and a VIP of its own."""
-    return {STEADY_VIP: {PORTS[0]: 1}, f"11.0.{node + 1}.1:80": {PORTS[0]: 1, PORTS[1]: 2}}
+    document = {STEADY_VIP: {PORTS[0]: 1}, f"11.0.{node + 1}.1:80": {PORTS[0]: 1, PORTS[1]: 2}}
+    return document if node else document | {FROZEN_VIP: dict.fromkeys(FROZEN_PORTS, 1)}
 
 
 class Planner:

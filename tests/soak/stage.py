@@ -16,8 +16,9 @@ from typing import Any, Final
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli import exit_codes
 from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.soak.frozen_servers import FrozenServers
 from tests.soak.kernels import Kernels
-from tests.soak.schedule import PORTS, STEADY_VIP, first_document
+from tests.soak.schedule import FROZEN_PORTS, FROZEN_VIP, PORTS, STEADY_VIP, first_document
 from tests.soak.steady_client import SteadyClient
 from tests.soak.steps import Document, Kind, Step
 from tests.soak.world import LEASE_SECONDS
@@ -36,6 +37,8 @@ _FILLER: Final = "filler"
 _BROKEN_TEXT: Final = '[[vip]]\nlisten = "tcp://11.0.0.1:'
 _BROKEN_CONFIG: Final = "[node]\nname = \n"
 _BROKEN_CONFIG_SECONDS: Final = 0.5
+_FROZEN_CHECK: Final = 'check = { kind = "https", path = "/", host = "frozen.test", interval = "1s", timeout = "900ms" }\n'
+"""Each check waits long enough to outlive the garbage collector's young generations, so a cycle in it shows as growth."""
 _MARK_SECONDS: Final = 20.0
 
 
@@ -51,6 +54,7 @@ class Stage:
         self.size = size
         self._mounted: list[Path] = []
         self._backends: subprocess.Popen[bytes] | None = None
+        self._frozen: FrozenServers | None = None
         self._denied = dict.fromkeys(range(size), False)
         self.cluster = DaemonCluster(size, directory, settings=SETTINGS)
         self.kernels = Kernels(self.cluster)
@@ -60,6 +64,8 @@ class Stage:
                 self._configure(node)
                 self.say(node, first_document(node))
             self._start_backends()
+            with self.cluster.namespaces.inside(0):
+                self._frozen = FrozenServers(self.cluster.address(0), FROZEN_PORTS)
         except BaseException:
             self.close()
             raise
@@ -67,6 +73,8 @@ class Stage:
     def close(self) -> None:
         """End all of it. A second call does nothing."""
         self.kernels.close()
+        if self._frozen is not None:
+            self._frozen.close()
         if self._backends is not None and self._backends.poll() is None:
             self._backends.kill()
             self._backends.communicate()
@@ -240,6 +248,7 @@ class Stage:
 def _toml(address: str, document: Document) -> str:
     lines: Iterable[str] = (
         f'[[vip]]\nlisten = "tcp://{vip}"\nscheduler = "wlc"\n'
+        + (_FROZEN_CHECK if vip == FROZEN_VIP else "")
         + "".join(f'[[vip.backend]]\naddress = "{address}"\nport = {port}\nweight = {rows[port]}\n' for port in sorted(rows))
         for vip, rows in document.items()
     )
