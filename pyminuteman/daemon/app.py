@@ -14,6 +14,7 @@ from pyminuteman._system.listening import HELD_SOCKETS
 from pyminuteman.config.settings import Configuration
 from pyminuteman.daemon.heap import collect_daily
 from pyminuteman.daemon.held_sockets import held_sockets
+from pyminuteman.daemon.imports import loading
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.daemon.signals import SIGNALS, SignalHandler
@@ -58,7 +59,8 @@ async def run(
                 async with serving(api, config.api, reloader):
                     with trio.CancelScope() as running:
                         handler.started(reloader, running)
-                        await parts.runner.ready.wait()
+                        with loading():
+                            await parts.runner.ready.wait()
                         notifier.ready(f"{parts.runner.membership.me.name} in {config.cluster.name}")
                         trim_heap()  # release what imports and the first reading of sources have freed
                         await trio.sleep_forever()

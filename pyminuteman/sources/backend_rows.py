@@ -17,7 +17,7 @@ from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.parsing import typed
 from pyminuteman.parsing.fields import Invalid, Place, as_table, get, ip_address, number, short, tables
 from pyminuteman.parsing.ipvs_words import check_port
-from pyminuteman.vips.model import ONLY_IN_FILES, WEIGHT_MAX, Backend, BackendKey, VIPKey
+from pyminuteman.vips.model import ONLY_IN_FILES, WEIGHT_MAX, Backend, BackendKey, InvalidVIPError, VIPKey
 
 BACKENDS_MAX: Final = 10_000
 """Per VIP."""
@@ -25,6 +25,8 @@ KEYS: Final = frozenset({"address", "port", "weight", "agent", "local", "backup"
 
 _WITH_PORT: Final = re.compile(r"(\[[^\]]*\]|[^:]*):([^:]*)")
 """An IPv6 address has several colons, so it has a port only behind brackets."""
+_USUAL: Final = re.compile(r"((?:[1-9][0-9]?|1[0-9]{2})\.[0-9.]{5,11}):([0-9]{1,5})")
+"""An IPv4 address that can only be unicast, and a port. Most backends are written so, and then take a third of the time."""
 _LIKE_ADDRESS: Final = re.compile(r"[0-9./]*|(?:[0-9]+\.){3}[^.]*|.*:.*")
 _OF_OTHER_VIP: Final = object()
 """Takes the place of a backend in a list, so that messages still count the others as the document does."""
@@ -52,17 +54,15 @@ def read_backends(
         if item is _OF_OTHER_VIP:
             continue
         here: Place = (*place, "backend", index)
-        table = _table_of(item, here)
-        host = ip_address(table, "address", here)
-        if not _address_refusal(host):
-            backend = _backend(table, host, key, forward, here)
+        name, backend = _read(item, key, here, takes_names=takes_names)
+        check_port(forward, backend.port, key.port, here)
+        host = name or backend.address
+        if name:
+            named.append(NamedBackend(name, backend))
+        else:
             if isinstance(key.host, str) and (":" in host) != (":" in key.host):
                 strangers.append((host, here))
             backends.append(backend)
-        else:
-            host = _name(host, here, takes_names=takes_names)
-            backend = _backend(table, WILDCARDS[0], key, forward, here)
-            named.append(NamedBackend(host, backend))
         if (host, backend.port) in seen:
             raise Invalid(here, f"{key} has backend {BackendKey(host, backend.port)} twice")
         seen.add((host, backend.port))
@@ -71,6 +71,20 @@ def read_backends(
         host, here = strangers[0]
         raise Invalid((*here, "address"), other_family(key, host))
     return tuple(backends), tuple(named)
+
+
+def _read(item: object, key: VIPKey, place: Place, *, takes_names: bool) -> tuple[str, Backend]:
+    """The host name, if it has one, and the backend."""
+    if isinstance(item, str) and (usual := _USUAL.fullmatch(item)):
+        try:
+            return "", Backend(usual[1], int(usual[2]))
+        except InvalidVIPError:
+            pass  # the general way words the error
+    table = _table_of(item, place)
+    host = ip_address(table, "address", place)
+    if not _address_refusal(host):
+        return "", _backend(table, host, key, place)
+    return _name(host, place, takes_names=takes_names), _backend(table, WILDCARDS[0], key, place)
 
 
 def listed(row: Mapping[str, Any]) -> Sequence[object]:
@@ -160,10 +174,9 @@ def _address_refusal(address: str) -> str:
     return ""
 
 
-def _backend(row: Mapping[str, Any], address: str, key: VIPKey, forward: ForwardingMethod, place: Place) -> Backend:
+def _backend(row: Mapping[str, Any], address: str, key: VIPKey, place: Place) -> Backend:
     port = number(row, "port", place, (1, PORT_MAX), key.port)
     weight = number(row, "weight", place, (0, WEIGHT_MAX), 1)
-    check_port(forward, port, key.port, place)
     agent = ip_address(row, "agent", place, "")
     try:
         if agent:

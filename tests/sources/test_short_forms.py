@@ -11,6 +11,7 @@ from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_document, parse_vip, read_document
 from pyminuteman.sources.keyed import KeyedVIPs
 from pyminuteman.vips.model import Backend, InvalidVIPError
+from tests.support.controller.call_counts import calls_of
 
 PORTS = ["tcp://11.0.0.1:80", "udp://11.0.0.1:53"]
 
@@ -148,3 +149,26 @@ def test_what_is_hardly_meant_stays_valid_with_a_warning(backends, words):
     reading = entry(["tcp://[fd11::1]:80", "tcp://[fd11::1]:8443"], backends)
     assert len(reading.vips) == 2
     assert all(word in text for word, (_, text) in zip(words, reading.warnings, strict=True))
+
+
+@pytest.mark.parametrize(
+    "address", ["10.0.0.5", "199.1.1.1", "223.1.1.1", "224.0.0.1", "0.1.1.1", "10.0.0.05", "10.0.0.256", "10.0.5"]
+)
+@pytest.mark.parametrize("port", ["80", "080", "8080", "0", "65536"])
+@pytest.mark.parametrize("forward", ["nat", "route"])
+def test_the_quick_way_for_usual_backends_reads_what_the_general_one_does(address: str, port: str, forward: str) -> None:
+    def read(backend: str) -> object:
+        try:
+            return parse_vip({"listen": "tcp://198.18.0.1:80", "forward": forward, "backend": [backend]}, "F")
+        except SourceError as error:
+            return str(error)
+
+    assert read(f"{address}:{port}") == read(f" {address}:{port}")
+
+
+def test_a_usual_backend_takes_few_calls() -> None:
+    def cost(size: int) -> int:
+        backends = [f"10.77.{size}.{at}:80" for at in range(size)]
+        return calls_of(lambda: parse_vip({"listen": "tcp://198.18.0.1:80", "backend": backends}, "F"))
+
+    assert cost(200) - cost(100) < 100 * 15
