@@ -1,8 +1,10 @@
-"""The lanes of the daemon: a change that comes in a push or in a file, and how long requests wait during a large push."""
+"""The lanes of the daemon: its start, a change in a push or in a file, and how long requests wait during a large push."""
 
 from __future__ import annotations
 
 import json
+import select
+import socket
 import threading
 import time
 from collections.abc import Callable
@@ -22,7 +24,7 @@ _REQUEST_PAUSE_SECONDS = 0.025
 
 
 class Daemon:
-    """It starts without VIPs, and has a source for pushes and one for files."""
+    """It has a source for pushes and one for files."""
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
@@ -30,18 +32,28 @@ class Daemon:
         self._files = stage.directory / "etc/vips"  # apart from the log, whose every line would wake the files' watcher
         self._files.mkdir(parents=True)
         (stage.directory / "config.toml").write_text(self._configuration())
-        self.process = stage.start_python("pyminuteman", "run", "--config", str(stage.directory / "config.toml"))
-        stage.wait_until(self.process, (stage.directory / "api.sock").exists, "opened its socket")
+
+    def start(self) -> float:
+        """Return the seconds until it says that it is ready, as it would to systemd."""
+        stage, path = self._stage, str(self._stage.directory / "notify.sock")
+        manager = stage.stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        manager.bind(path)
+
+        def is_ready() -> bool:
+            return bool(select.select([manager], [], [], 0)[0]) and b"READY=1" in manager.recv(4096)
+
+        words = "run", "--config", str(stage.directory / "config.toml")
+        self.process = stage.start_python("pyminuteman", *words, variables={"NOTIFY_SOCKET": path})
+        began = time.perf_counter()
+        stage.wait_until(self.process, is_ready, "started")
+        seconds = time.perf_counter() - began
+        manager.close()
         self._pusher = self.client()
-        stage.wait_until(self.process, self._is_running, "started")
+        return seconds
 
     def client(self) -> DaemonClient:
         client = DaemonClient(self._stage.directory / "api.sock", timeout_seconds=PATIENCE_SECONDS)
         return self._stage.stack.enter_context(client)
-
-    def _is_running(self) -> bool:
-        time.sleep(_REQUEST_PAUSE_SECONDS)
-        return self._pusher.get("/v1/status")["state"] != "waiting"
 
     def push(self) -> None:
         self._pusher.push("pushes", {"vip": self._entries()})
@@ -84,8 +96,18 @@ def _as_toml(table: dict[str, Any], prefix: str = "") -> str:
     return "".join(lines)
 
 
+def measure_start(stage: Stage) -> None:
+    """With all VIPs in one file."""
+    daemon = Daemon(stage)
+    daemon.write_files(per_file=len(stage.table))
+    stage.note("load_whole_ms", daemon.start() * 1e3)
+    stage.note("load_whole_processor_ms", worked_seconds(daemon.process) * 1e3)
+    daemon.verify()
+
+
 def measure_changes(stage: Stage) -> None:
     daemon = Daemon(stage)
+    daemon.start()
     load = change = daemon.push
     if stage.case.lane != "push":
         load = partial(daemon.write_files, per_file=1 if stage.case.lane == "many-files" else len(stage.table))
@@ -108,6 +130,7 @@ def measure_changes(stage: Stage) -> None:
 
 def measure_requests(stage: Stage) -> None:
     daemon = Daemon(stage)
+    daemon.start()
     client = daemon.client()
 
     def longest_wait() -> float:

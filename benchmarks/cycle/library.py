@@ -24,6 +24,7 @@ _WAKE_SECONDS = 0.02
 _DISCARD_PORT = 9
 _LAST_WRITE_SECONDS = 4.0
 """A node that has not written to the kernel for so long has learned all. The comparison of the tables confirms that."""
+_NODES = ("node", "cached-node")
 _PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
 
 
@@ -109,7 +110,7 @@ def _start(stage: Stage, step: str, attempts: int) -> Process:
     began = time.perf_counter()
     imported = _next_clocks(stage, process)
     applied = _next_clocks(stage, process)
-    if stage.case.lane == "node":
+    if stage.case.lane in _NODES:
         # A table gets no such figure, because the relay imports much that a table does not need.
         stage.note(f"{step}_whole_ms", (applied.elapsed - began) * 1e3)
         stage.wait_for_checks(process, since=attempts)
@@ -127,7 +128,7 @@ def _change(stage: Stage, process: Process) -> None:
 
 def _note_step(stage: Stage, process: Process, step: str, began: Clocks, applied: Clocks) -> None:
     worked = applied.processor
-    if stage.case.lane in {"node", "learner"}:  # it goes on working after the call has returned
+    if stage.case.lane in {*_NODES, "learner"}:  # it goes on working after the call has returned
         stage.wait_until_idle(process)
         worked = worked_seconds(process)
     stage.note(f"{step}_ms", (applied.elapsed - began.elapsed) * 1e3)

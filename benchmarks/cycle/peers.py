@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from benchmarks.cycle.stage import Process, Stage
 from benchmarks.hosts import VIP_PORT
+from benchmarks.processor_time import used_seconds
 from benchmarks.scale.backends import BALANCER
 from benchmarks.scale.peers import added_by_keepalived, start_haproxy, start_keepalived
 from benchmarks.scale.plan import VIPS
@@ -45,5 +46,6 @@ def _watch(stage: Stage, process: Process, has_started: Callable[[], bool]) -> N
         stage.note("load_whole_ms", math.inf)
         return
     stage.note("load_whole_ms", (time.perf_counter() - began) * 1e3)
+    stage.note("load_whole_processor_ms", used_seconds(process.pid) * 1e3)
     stage.wait_for_checks(process, each=1)
     stage.note("resident_mb", resident_mb(process.pid))

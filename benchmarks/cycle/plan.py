@@ -5,15 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 from itertools import product
 
-LANES = ("node", "learner", "table", "cached-table", "haproxy", "keepalived", "push", "many-files", "one-file", "requests")
-COMPARED = ("node", "table", "haproxy", "keepalived")
+LANES = (
+    *("node", "cached-node", "learner", "table", "cached-table", "daemon", "haproxy", "keepalived"),
+    *("push", "many-files", "one-file", "requests"),
+)
+COMPARED = ("node", "table", "daemon", "haproxy", "keepalived")
 """The lanes that run at every size."""
 BASELINE = 10
 """The smallest size. What a program needs beyond its memory at this size is the memory of its backends."""
 SMALL, USUAL, LARGEST = 1000, 10_000, 100_000
 """According to docs/limits.md, one node should check no more than the second."""
-CHANGES = 5
-"""How many backends a case replaces, one after the other."""
+CHANGES = 10
+"""How many backends a case replaces, one after the other. Only some changes meet a full garbage collection."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +29,7 @@ class Case:
 def cases(checked: list[int], *, unchecked: int, pushed: int) -> list[Case]:
     """The lanes take turns, so that a change in the machine's speed meets them all."""
     found = [Case(lane, size) for size, lane in product(checked, COMPARED)]
-    found += [Case(lane, max(checked)) for lane in ("learner", "cached-table", "push", "many-files", "one-file")]
+    found += [Case(lane, max(checked)) for lane in ("learner", "cached-node", "cached-table", "push", "many-files", "one-file")]
     found += [Case("requests", pushed, is_checked=False)]
     return found + [Case(lane, unchecked, is_checked=False) for lane in COMPARED]
 

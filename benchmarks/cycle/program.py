@@ -53,14 +53,16 @@ def run_table(directory: Path, *, cached: bool) -> None:
         follow(directory, converge)
 
 
-def run_node(directory: Path, *, is_teacher: bool = False) -> None:
+def run_node(directory: Path, *, is_teacher: bool, cached: bool) -> None:
     """A teacher only gives its table to another node."""
     from pyminuteman import VIP, Backend, VIPSettings, open_node  # noqa: PLC0415 - see above
+
+    make_backend = lru_cache(maxsize=200_000)(Backend) if cached else Backend
 
     def set_vips(document: Document) -> None:
         vips = []
         for row in document:
-            backends = [Backend(**backend) for backend in row["backends"]]
+            backends = [make_backend(**backend) for backend in row["backends"]]
             vips.append(VIP.tcp(row["vip"], VIP_PORT, backends, VIPSettings(second_chance=False)))
         node.set_vips(vips, timeout_seconds=PATIENCE_SECONDS)
 
@@ -93,8 +95,8 @@ def run_learner(directory: Path) -> None:
 
 
 def main(lane: str, directory: str) -> None:
-    if lane in {"node", "teacher"}:
-        run_node(Path(directory), is_teacher=lane == "teacher")
+    if lane in {"node", "cached-node", "teacher"}:
+        run_node(Path(directory), is_teacher=lane == "teacher", cached=lane == "cached-node")
     elif lane == "learner":
         run_learner(Path(directory))
     else:

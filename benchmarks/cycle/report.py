@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
@@ -26,11 +26,13 @@ NAMES = {"node": "node", "table": "`IPVSTable`", "haproxy": "HAProxy", "keepaliv
 ELAPSED = {
     ("node", "load_whole_ms"): "node: start of the process, with its imports and the first load",
     ("node", "restart_whole_ms"): "node: restart of the process, with its imports",
+    ("daemon", "load_whole_ms"): "daemon: start of the process, from one TOML file",
     ("haproxy", "load_whole_ms"): "HAProxy: start of the process",
     ("keepalived", "load_whole_ms"): "keepalived: start of the process",
     ("node", "load_ms"): "node: first load",
     ("node", "restart_ms"): "node: restart",
     ("node", "change_ms"): "node: one change",
+    ("cached-node", "change_ms"): "node: one change, with `lru_cache`",
     ("learner", "load_ms"): "node: learning the table by gossip",
     ("table", "load_ms"): "`IPVSTable`: first load",
     ("table", "restart_ms"): "`IPVSTable`: restart",
@@ -38,9 +40,12 @@ ELAPSED = {
     ("cached-table", "change_ms"): "`IPVSTable`: one change, with `lru_cache`",
 }
 PROCESSOR = {
+    ("daemon", "load_whole_processor_ms"): "daemon: start of the process, from one TOML file",
+    ("haproxy", "load_whole_processor_ms"): "HAProxy: start of the process",
     ("node", "load_processor_ms"): "node: first load",
     ("node", "restart_processor_ms"): "node: restart",
     ("node", "change_processor_ms"): "node: one change",
+    ("cached-node", "change_processor_ms"): "node: one change, with `lru_cache`",
     ("learner", "load_processor_ms"): "node: learning the table by gossip",
     ("table", "load_processor_ms"): "`IPVSTable`: first load",
     ("table", "restart_processor_ms"): "`IPVSTable`: restart",
@@ -60,15 +65,15 @@ DAEMON = {
 Data = Mapping[str, Any]
 
 
-def value(data: Data, lane: str, figure: str, size: int) -> float | None:
-    """The median over all rounds; None if it was not measured."""
+def value(data: Data, lane: str, figure: str, size: int, middle: Callable[[list[float]], float] = median) -> float | None:
+    """The median or mean over all rounds; None if it was not measured."""
     if figure == "backend_kb":
         return backend_kb(data, lane, size)
     values = []
     for run in data["runs"]:
         if (run["lane"], run["size"]) == (lane, size):
             values += run["figures"].get(figure, [])
-    return median(values) if values else None
+    return middle(values) if values else None
 
 
 def backend_kb(data: Data, lane: str, size: int) -> float | None:
@@ -82,6 +87,8 @@ def cell(data: Data, lane: str, figure: str, size: int) -> str:
     found = value(data, lane, figure, size)
     if found == math.inf:
         return f"over {data['start_limit_seconds'] * 1000:,}"
+    if found is not None and figure.startswith("change_"):  # the median hides the garbage collections
+        return f"{number(found)} ({number(value(data, lane, figure, size, mean))})"
     return number(found)
 
 
@@ -121,9 +128,10 @@ def markdown(data: Data) -> str:
         "\n".join(f"- {error}" for error in errors(data)),
         "## Elapsed time",
         "Our times include IPVS in a guest kernel, which is slower than a host's. Those of keepalived include no IPVS.",
+        "Each figure is a median. That of a change has the mean beside it, in brackets.",
         by_size(data, "elapsed ms", ELAPSED),
         "## Processor time",
-        "This includes the work that follows a step, such as acting on the first results of the checks.",
+        "Except for a start, this includes the work that follows a step, such as acting on the first results of the checks.",
         by_size(data, "processor ms", PROCESSOR),
         "## Memory",
         by_size(data, "resident MB", RESIDENT),

@@ -32,9 +32,10 @@ from pyminuteman.testing.processes import search_path  # noqa: E402
 
 PEERS = {"haproxy": peers.measure_haproxy, "keepalived": peers.measure_keepalived}
 MEASURE = {
-    **dict.fromkeys(("node", "table", "cached-table"), library.measure),
+    **dict.fromkeys(("node", "cached-node", "table", "cached-table"), library.measure),
     "learner": library.measure_learner,
     **dict.fromkeys(("push", "many-files", "one-file"), daemon.measure_changes),
+    "daemon": daemon.measure_start,
     "requests": daemon.measure_requests,
     **PEERS,
 }

@@ -56,10 +56,12 @@ class Stage:
         found = {"host": {"sysctls": False}, "store": {"limits": {"own_keys_max": 500_000}}}
         return found if self.case.is_checked else found | {"health": {"check": ""}}
 
-    def start_python(self, module: str, *words: str, host: int = BALANCER, **options: Any) -> Process:
+    def start_python(
+        self, module: str, *words: str, host: int = BALANCER, variables: dict[str, str] | None = None, **options: Any
+    ) -> Process:
         """Run a module whose IPVS is in the guest. The package and the relay are those of the checkout."""
         command = [str(self.checkout / ".venv/bin/python"), "-m", relay.__name__, module, *words]
-        environment = os.environ | {"PYTHONPATH": str(Path(__file__).parent)}
+        environment = os.environ | {"PYTHONPATH": str(Path(__file__).parent), **(variables or {})}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)  # or else each start would compile the modules again
         with (self.directory / "log").open("a") as log:
             options = {"stdout": log, "stderr": log} | options

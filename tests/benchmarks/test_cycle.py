@@ -65,6 +65,12 @@ def test_a_figure_is_the_median_of_its_rounds() -> None:
     assert "| node: first load | - | - | 200 | - |" in report.markdown(data)
 
 
+def test_a_change_has_its_mean_beside_its_median() -> None:
+    data = full_run()
+    data["runs"][0]["figures"]["change_ms"] = [10, 10, 70]
+    assert "| node: one change | 10 (30) |" in report.markdown(data)
+
+
 def test_the_memory_of_a_backend_leaves_out_that_of_the_program() -> None:
     assert "| node | - | 5 | 5 | 5 |" in report.markdown(full_run())
 
