@@ -212,6 +212,13 @@ class MemoryTransport:
             self._send.close()
             self._wake.set()
 
+    def unplug(self) -> None:
+        """Take it off its network for good, without its user's knowledge."""
+        if not self._closed:
+            self._network.forget(self._endpoint)
+        self._network = MemoryNetwork()
+        self._arrivals.clear()
+
     def arrive(self, arrival: _Arrival) -> None:
         """Queue a datagram from the network, or drop it if the buffer is full."""
         if len(self._arrivals) < _WAITING_MAX:

@@ -13,8 +13,10 @@ import pytest
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller import restart
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.checks.targets import CheckTargets
+from pyminuteman.controller.backends.grading.grader import Grader
 from pyminuteman.controller.backends.grading.view import DecisionView
 from pyminuteman.controller.backends.probes import schedule
 from pyminuteman.controller.backends.states import BackendStates
@@ -28,11 +30,11 @@ from pyminuteman.controller.kernel.intentions import NO_INTENTIONS
 from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.mesos import marathon_state
-from pyminuteman.testing.simulation.balancers import BalancerCore
-from pyminuteman.testing.simulation.balancing import run_seed
 from pyminuteman.testing.simulation.runner import seed_pool
 from pyminuteman.vips.choosing.choice import Trouble
 from pyminuteman.vips.claims import Claim
+from tests.simulation.worlds import daemon
+from tests.simulation.worlds.balancing import run_seed
 
 SEEDS = 120
 RARELY_JUDGED = {"dead host removed at the wrong time": 1 / 10, "unlisted destination kept": 1 / 4}
@@ -77,6 +79,10 @@ def _by_gossip_alone(gossip: rule.Gossip, probe: object, *, has_lasted: bool, ri
     return right(gossip, Verdict.BAD if gossip is rule.Gossip.SUSPECTED else probe, has_lasted=has_lasted)
 
 
+def _leaves(membership: Any, store: Any, _: object) -> object:
+    return restart.announce_exit(membership, store, lambda: True)
+
+
 SPEECH = sys.modules["pyminuteman.controller.claims.own"]
 FAULTS: dict[str, tuple[object, str, object, int]] = {
     # Where it was, what was wrong there, and the first seed that finds it: tried first, for it saves a minute.
@@ -90,10 +96,11 @@ FAULTS: dict[str, tuple[object, str, object, int]] = {
     "a backend returns with its host": (DecisionView, "doubt", lambda *_: None, 0),
     "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 0),
     "another node's report is a verdict": (rule, "_of_report", lambda *_: Trouble.UNHEALTHY, 29),
+    "other nodes' reports are ignored": (Grader, "_follow_reports", lambda *_: iter(()), 15),
     "a VIP dies with its claimant": (Absences, "_begin", lambda *_: None, 155),
     "a loss is never held back": (Shrinkage, "exceeds", lambda *_: False, 6),
     "what was held back goes when half of it returns": (held_back, "QUIET_SECONDS", 0.0, 6),
-    "a daemon that is restarted leaves": (BalancerCore, "announce_restart", BalancerCore.leave, 0),
+    "a daemon that is restarted leaves": (daemon, "announce_exit", _leaves, 0),
     "backends without a daemon are checked by nobody": (CheckTargets, "elsewhere", lambda *_: {}, 15),
     "a node that cannot read does not yield": (Yielding, "effective", lambda _self, sources, _own: sources, 8),
     "an order is held back like a loss": (Controller, "_intentions", lambda _self: NO_INTENTIONS, 42),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.testing.simulation.calm_days import run_seed
 from tests.simulation import calm_faults
+from tests.simulation.worlds.calm_days import run_seed
 
 FAULTS = {
     # Each with the harm that it does, and a seed that shows it. That seed is tried first, which saves up to a minute.

@@ -7,9 +7,9 @@ import pytest
 from pyminuteman.controller.backends.evidence import comparison
 from pyminuteman.controller.backends.watchers import laggards
 from pyminuteman.host.second_chance import sampling
-from pyminuteman.testing.simulation import sampling_host
-from pyminuteman.testing.simulation.look_alikes import KINDS, run_seed
 from pyminuteman.vips.choosing import choice
+from tests.simulation.worlds import sampling_host
+from tests.simulation.worlds.look_alikes import KINDS, run_seed
 
 ONCE_FALSE_ALARMS = (120, 139, 835, 1038, 308, 368)
 """In the first four, the clients change for all backends at once. In the others, the only sibling has just joined."""

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from math import inf
+
 import pytest
 
+from pyminuteman.controller.backends import rule
+from pyminuteman.controller.backends.checks.reboots import Reboots
 from pyminuteman.controller.backends.evidence.probe_records import BackendProbes
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.faults.host_faults import HostFaults
-from pyminuteman.testing.simulation.mixed_days import flap_before_a_death, handshakes_in_flight, sick_checking_host
+from tests.simulation.worlds import mixed_days
 
 FAULTS = {
-    handshakes_in_flight: (BackendStates, "has_met_failure", lambda *_: True),
-    flap_before_a_death: (BackendProbes, "has_missed_for_long", False),
-    sick_checking_host: (HostFaults, "full_table", lambda *_: None),
+    mixed_days.handshakes_in_flight: (BackendStates, "has_met_failure", lambda *_: True),
+    mixed_days.flap_before_a_death: (BackendProbes, "has_missed_for_long", False),
+    mixed_days.sick_checking_host: (HostFaults, "full_table", lambda *_: None),
+    mixed_days.pause_of_a_sticky_backend: (rule, "_moves_clients", lambda *_: True),
+    mixed_days.backend_in_a_crash_loop: (BackendProbes, "probation_ends_at", -inf),
+    mixed_days.silence_under_overload: (BackendProbes, "hiccups", property(lambda _: 0, lambda *_: None)),
+    mixed_days.slow_server_after_a_reboot: (Reboots, "follow", lambda *_: None),
 }
 DAYS = pytest.mark.parametrize("day", FAULTS, ids=lambda day: day.__name__)
 

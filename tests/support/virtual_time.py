@@ -39,7 +39,7 @@ def forbid_threads_under_a_jumping_clock() -> None:
     trio.to_thread.run_sync = guarded
 
 
-def on_virtual_clock(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+def on_virtual_clock(test: Callable[..., Awaitable[Any]]) -> Callable[..., Any]:
     """Use this in place of the mark ``trio``. The clock jumps ahead whenever all tasks wait.
 
     The clock would also jump while a thread works, so work for threads is done in the loop itself. For the same reason a test
@@ -47,17 +47,17 @@ def on_virtual_clock(test: Callable[..., Awaitable[None]]) -> Callable[..., None
     """
 
     @wraps(test)
-    def run(**arguments: object) -> None:
-        async def main() -> None:
+    def run(*arguments: object, **named: object) -> Any:
+        async def main() -> Any:
             with trio.fail_after(_LONGEST_SECONDS):
-                await test(**arguments)
+                return await test(*arguments, **named)
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(trio.to_thread, "run_sync", _in_this_thread)
             # trio runs ready tasks in a random order. This is its switch for repeatable tests.
             patch.setattr(trio._core._run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
             trio._core._run._r.seed(0)
-            trio.run(main, clock=MockClock(autojump_threshold=0))
+            return trio.run(main, clock=MockClock(autojump_threshold=0))
 
     return run
 

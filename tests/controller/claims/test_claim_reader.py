@@ -16,10 +16,10 @@ from pyminuteman.controller.claims.reader import ClaimReader
 from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership import open_membership
-from pyminuteman.testing.simulation.balancers import ReplicaReader
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from tests.support.controller.lone_controller import Node
+from tests.support.controller.replica_reader import ReplicaReader
 from tests.support.patience import PATIENT_CONFIG
 from tests.support.waiting import until_async
 

@@ -18,7 +18,6 @@ from pyminuteman.kv.gossip.entries import Log
 from pyminuteman.kv.gossip.replica import Replica
 from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.store import Changes, StoreLimits
-from pyminuteman.testing.simulation.balancers import ReplicaReader
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
@@ -26,6 +25,7 @@ from pyminuteman.vips.policy import Networks, Policy, Rule
 from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from tests.support.controller.member_states import members
 from tests.support.controller.probing_host import Network
+from tests.support.controller.replica_reader import ReplicaReader
 
 ME, OTHER = NodeId(b"\1" * 16), NodeId(b"\2" * 16)
 HERE, THERE, OUTSIDE = "10.0.0.1", "10.0.0.2", "10.9.0.1"

@@ -66,9 +66,14 @@ class Prober:
     """
 
     def __init__(
-        self, table: DesiredTable, *, make_check: Callable[[Probe], Check] = check_of, routes: Routes = NO_GATEWAYS
+        self,
+        table: DesiredTable,
+        *,
+        make_check: Callable[[Probe], Check] = check_of,
+        routes: Routes = NO_GATEWAYS,
+        dice: Random | None = None,
     ) -> None:
-        self.states = BackendStates(table, Probes(Random()), routes)  # noqa: S311 - jitter
+        self.states = BackendStates(table, Probes(dice or Random()), routes)  # noqa: S311 - jitter
         self.laggards = Laggards(self.states)
         self._reviewing = trio.CancelScope()
         self.listeners: list[Callable[[], object]] = []

@@ -13,17 +13,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import Destination, ServiceKey
-from pyminuteman.testing.simulation.balancers import BalancerCore
-from pyminuteman.testing.simulation.machines import Machine, Machines
 from pyminuteman.vips.model import BackendKey, VIPKey
-
-if TYPE_CHECKING:
-    from pyminuteman.testing.simulation.process import Host
-    from pyminuteman.testing.simulation.world import Simulation
+from tests.simulation.worlds.cluster import Cluster, Host
+from tests.simulation.worlds.machines import Machine
 
 HOST_DEAD_SECONDS: Final = 1.6
 """The deadline for a dead host to lose its weight."""
@@ -68,10 +64,10 @@ class _Row:
 class Balance:
     """Checks every kernel. ``findings`` lists violations; ``judged`` counts the cases checked per property."""
 
-    def __init__(self, world: Simulation, machines: Machines, vips: Mapping[VIPKey, tuple[BackendKey, ...]]) -> None:
+    def __init__(self, cluster: Cluster, vips: Mapping[VIPKey, tuple[BackendKey, ...]]) -> None:
         self.findings: list[str] = []
         self.judged = dict.fromkeys((_LOST, _DEAD, _BACK, _REMOVAL, _UNLISTED), 0)
-        self._world, self._machines, self._vips = world, machines, vips
+        self._cluster, self._machines, self._vips = cluster, cluster.machines, vips
         self._rows: dict[str, list[_Row]] = {}
         self._is_on = False
         self._troubled: set[str] = set()
@@ -87,23 +83,23 @@ class Balance:
     def note_listed(self, vips: Mapping[VIPKey, tuple[BackendKey, ...]]) -> None:
         """Note which of the backends the sources list from now on."""
         self._unlisted = {(vip, key) for vip, backends in self._vips.items() for key in backends if key not in vips[vip]}
-        self._listed_at = self._world.now
+        self._listed_at = self._cluster.now
 
     def look(self) -> None:
         """Check the current state of every kernel."""
-        for host in self._world.hosts:
-            machine = self._machines.by_address[host.endpoint.address]
+        for host in self._cluster.hosts:
+            machine = host.machine
             if not machine.is_on:
                 self._follow_while_off(machine)
             elif self._needs_check(machine):
                 self._check_host(host, machine)
 
     def unsettled(self) -> Iterator[str]:
-        for host in self._world.hosts:
-            machine = self._machines.by_address[host.endpoint.address]
+        for host in self._cluster.hosts:
+            machine = host.machine
             for row in self._rows_of(machine):
                 if not machine.weight(row.service, row.destination):
-                    yield f"{self._world.now:.2f} {host.name} does not serve {row.vip} by {row.backend}, although all is well"
+                    yield f"{self._cluster.now:.2f} {host.name} does not serve {row.vip} by {row.backend}, although all is well"
 
     def _needs_check(self, machine: Machine) -> bool:
         """Whether anything changed since the last check, or a deadline is running."""
@@ -127,7 +123,7 @@ class Balance:
         for row in rows:
             result = self._machines.connect(machine.address, row.backend)
             if result is not row.result:
-                row.result, row.since = result, self._world.now
+                row.result, row.since = result, self._cluster.now
         return rows
 
     def _follow_while_off(self, machine: Machine) -> None:
@@ -136,9 +132,8 @@ class Balance:
             row.weight, row.is_served, row.lost_at, row.is_out = None, False, inf, False
 
     def _check_host(self, host: Host, machine: Machine) -> None:
-        rows, now = self._follow_servers(machine), self._world.now
-        core = None if host.process is None else host.process.node
-        begun_at = host.clock.world(core.begun_at) if isinstance(core, BalancerCore) else inf
+        rows, now = self._follow_servers(machine), self._cluster.now
+        begun_at = inf if host.daemon is None else host.daemon.begun_at
         working = {row.vip for row in rows if row.result is Result.PASSED}
         in_use = {row.vip for row in rows if row.result is Result.PASSED and machine.weight(row.service, row.destination)}
         for row in rows:
@@ -158,7 +153,7 @@ class Balance:
         (self._troubled.add if is_troubled else self._troubled.discard)(machine.address)
 
     def _judge_working(self, host: Host, row: _Row) -> None:
-        now, row.is_out = self._world.now, False
+        now, row.is_out = self._cluster.now, False
         self.judged[_LOST] += self._is_on
         if row.weight:
             row.is_served, row.lost_at = True, inf
@@ -172,7 +167,7 @@ class Balance:
 
     def _judge_unlisted(self, host: Host, row: _Row) -> None:
         row.is_served, row.lost_at = False, inf
-        seconds = self._world.now - self._listed_at
+        seconds = self._cluster.now - self._listed_at
         self.judged[_UNLISTED] += self._is_on and seconds > UNLISTED_SECONDS
         if row.weight and seconds > UNLISTED_SECONDS:
             self._report(_UNLISTED, f"{host.name} gives {row.backend} of {row.vip} a weight {seconds:.2f} s after its removal")
@@ -182,7 +177,7 @@ class Balance:
 
     def _judge_dead(self, host: Host, row: _Row, seconds: float, *, has_others: bool) -> None:
         bound = SERVER_DEAD_SECONDS if self._machines.is_there(row.backend.address) else HOST_DEAD_SECONDS
-        if (host.endpoint.address, row.backend) in self._machines.blocked:
+        if (host.address, row.backend) in self._machines.blocked:
             bound = BLOCKED_SECONDS
         self.judged[_DEAD] += self._is_on and bool(row.weight)
         self.judged[_BACK] += self._is_on and row.is_out
@@ -194,7 +189,7 @@ class Balance:
     def _judge_removal(self, host: Host, row: _Row, before: int | None, begun_at: float) -> None:
         if self._machines.is_there(row.backend.address):
             return
-        now, (earliest, latest) = self._world.now, REMOVED_SECONDS
+        now, (earliest, latest) = self._cluster.now, REMOVED_SECONDS
         is_removed = before is not None and row.weight is None
         self.judged[_REMOVAL] += self._is_on and is_removed
         if is_removed and now - row.since < earliest:
@@ -203,6 +198,6 @@ class Balance:
             self._report(_REMOVAL, f"{host.name} still has {row.backend} of {row.vip}, so its clients hang")
 
     def _report(self, kind: str, what: str) -> None:
-        if self._is_on and len(self.findings) < 20:  # noqa: PLR2004 - enough to see what it is
-            self._world.tell("checker", f"{kind}: {what}")
-            self.findings.append(f"{self._world.now:.2f} {kind}: {what}")
+        if self._is_on and len(self.findings) < 20:
+            self._cluster.tell("checker", f"{kind}: {what}")
+            self.findings.append(f"{self._cluster.now:.2f} {kind}: {what}")

@@ -11,23 +11,19 @@ A definition goes when somebody removes it, and then stays gone:
 from __future__ import annotations
 
 from collections.abc import Iterator
-from math import inf
-from random import Random
 from typing import Final
+
+import trio
 
 from pyminuteman.controller.claims.replacements import AWAY_SECONDS
 from pyminuteman.kv.store import StoreLimits
-from pyminuteman.membership.config import MembershipConfig
-from pyminuteman.membership.records import Record
-from pyminuteman.testing.simulation.balancers import BalancerCore, Balancers
-from pyminuteman.testing.simulation.balancing import OUTSIDE, Outcome
-from pyminuteman.testing.simulation.process import Host
 from pyminuteman.testing.simulation.seeds import seeded
-from pyminuteman.testing.simulation.stores import StoreCore
-from pyminuteman.testing.simulation.story import WORLD, Story
-from pyminuteman.testing.simulation.vip_sources import Files
-from pyminuteman.testing.simulation.world import Simulation, SimulationFailed
+from pyminuteman.testing.simulation.story import Story
 from pyminuteman.vips.model import BackendKey, VIPKey
+from tests.simulation.worlds.balancing import OUTSIDE
+from tests.simulation.worlds.cluster import Cluster, Host, Outcome, open_cluster
+from tests.simulation.worlds.vip_sources import Files
+from tests.support.virtual_time import on_virtual_clock
 
 _BACKEND: Final = BackendKey(OUTSIDE[0], 8080)
 _NEW_BACKEND: Final = BackendKey(OUTSIDE[0], 8081)
@@ -39,25 +35,16 @@ _NOTICED_SECONDS: Final = 4.0
 _CHECK_SECONDS: Final = 0.5
 
 
-class _Core(BalancerCore):
-    limits = StoreLimits(lease_seconds=6.0)
-
-
-class _Cores(Balancers):
-    def make(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:
-        return _Core(me, config=config, rng=rng, wall_offset=wall_offset, cores=self)
-
-
 class _World:
-    def __init__(self, seed: int) -> None:
-        self.rng = seeded("definitions", seed)
-        self.story, self.cores = Story(), _Cores(seed)
-        self.world = Simulation(seed, nodes=self.rng.choice((2, 3, 4, 6)), core=self.cores, story=self.story)
-        self.hosts = list(self.world.hosts)
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.rng = seeded("definitions", cluster.seed)
+        cluster.settings.limits = StoreLimits(lease_seconds=6.0)
+        self.hosts = cluster.add_hosts(self.rng.choice((2, 3, 4, 6)))
         self.files = {host.name: Files("files", {}) for host in self.hosts}
         for host in self.hosts:
-            self.cores.machines.add(host.endpoint.address, [self.files[host.name]])
-        self.cores.machines.servers = {_BACKEND, _NEW_BACKEND}
+            cluster.give(host, self.files[host.name])
+        self.cluster.machines.servers = {_BACKEND, _NEW_BACKEND}
         self.written: dict[VIPKey, Host] = {}
         self.deleted: set[VIPKey] = set()
         self.replaced: set[VIPKey] = set()
@@ -71,14 +58,13 @@ class _World:
 
     def tables(self) -> Iterator[tuple[Host, set[VIPKey]]]:
         for host in self.hosts:
-            core = None if host.process is None else host.process.node
-            if isinstance(core, BalancerCore) and core.begun_at < inf:
-                yield host, set(core.state.resolutions)
+            if host.daemon is not None and host.daemon.is_deciding:
+                yield host, set(host.daemon.state.resolutions)
 
-    def run(self, seconds: float) -> None:
-        end = self.world.now + seconds
-        while self.world.now < end:
-            self.world.run(seconds=_CHECK_SECONDS)
+    async def run(self, seconds: float) -> None:
+        end = self.cluster.now + seconds
+        while self.cluster.now < end:
+            await trio.sleep(_CHECK_SECONDS)
             for host, vips in self.tables():
                 self._check(host, vips)
 
@@ -105,32 +91,32 @@ class _World:
             for vip in set(self.written).difference(vips):
                 for other in (other for other, theirs in tables if vip in theirs):
                     self._report(f"in the end {other.name} has {vip}, and {host.name} has not")
-            self.judged["kept without its host"] += sum(self.written[vip].process is None for vip in vips)
+            self.judged["kept without its host"] += sum(self.written[vip].daemon is None for vip in vips)
 
     def _report(self, what: str) -> None:
         if what not in self.findings:
-            self.world.tell("checker", what)
+            self.cluster.tell("checker", what)
             self.findings[what] = None
 
     # Acts
 
-    def write(self) -> None:
+    async def write(self) -> None:
         host, vip = self.rng.choice(self.hosts), VIPKey.tcp(f"11.0.0.{len(self.written) + 1}", 80)
         self.written[vip] = host
         self.files[host.name].put(vip, (_BACKEND,))
         self._read(host, f"{vip} is written")
 
-    def delete(self) -> None:
+    async def delete(self) -> None:
         if left := [vip for vip in self.written if vip not in self.deleted and self.written[vip] in self.hosts]:
             vip = self.rng.choice(left)
             host = self.written[vip]
             self._delete(vip)
-            self.judged["deleted behind a host's back"] += any(other.process is None for other in self.hosts)
+            self.judged["deleted behind a host's back"] += any(other.daemon is None for other in self.hosts)
             if self.rng.choice((True, False)):
-                self.run(1.0)
+                await self.run(1.0)
                 self._switch(host, on=False)
 
-    def replace(self) -> None:
+    async def replace(self) -> None:
         """A host dies for good. Another one defines one of its VIPs anew, and may delete it again at once."""
         choices = [
             (vip, heir)
@@ -144,15 +130,15 @@ class _World:
         vip, heir = self.rng.choice(choices)
         self._switch(self.written[vip], on=False)
         self.hosts.remove(self.written[vip])
-        self.run(self.rng.choice((_NOTICED_SECONDS, _NOTICED_SECONDS, max(_PAUSES))))
+        await self.run(self.rng.choice((_NOTICED_SECONDS, _NOTICED_SECONDS, max(_PAUSES))))
         self.written[vip] = heir
         self.replaced.add(vip)
         self.files[heir.name].put(vip, (_NEW_BACKEND,))
         self._read(heir, f"{vip} is replaced")
-        self.run(_CHECK_SECONDS)
+        await self.run(_CHECK_SECONDS)
         if self.rng.choice((True, False)):
             self._delete(vip)
-        self.run(AWAY_SECONDS)
+        await self.run(AWAY_SECONDS)
         self._check_replaced(heir, vip)
 
     def _delete(self, vip: VIPKey) -> None:
@@ -161,54 +147,53 @@ class _World:
         self._read(self.written[vip], f"{vip} is deleted")
 
     def _read(self, host: Host, what: str) -> None:
-        self.world.tell(WORLD, f"{what} on {host.name}")
-        self.world.ask(host, lambda core, now: core.read_sources(now) if isinstance(core, BalancerCore) else [])
+        self.cluster.log(f"{what} on {host.name}")
+        self.cluster.read_sources(host)
 
     def _switch(self, host: Host, *, on: bool) -> None:
-        self.cores.machines.switch(host.endpoint.address, on=on)
-        if on:
-            self.world.start(host, contacts=[other.endpoint for other in self.hosts if other is not host])
-        else:
-            self.world.kill(host)
+        self.cluster.switch(host, on=on, contacts=self.hosts)
 
-    def switch_one(self) -> None:
+    async def switch_one(self) -> None:
         host = self.rng.choice(self.hosts)
-        self._switch(host, on=host.process is None)
+        self._switch(host, on=host.daemon is None)
 
-    def power_cut(self) -> None:
+    async def power_cut(self) -> None:
         """All hosts go down, and some come back. The server may be slower than they are."""
-        self.world.tell(WORLD, "the power fails")
+        self.cluster.log("the power fails")
         for host in self.hosts:
             self._switch(host, on=False)
-        self.cores.machines.serve(_BACKEND, on=self.rng.choice((True, False)))
+        self.cluster.machines.serve(_BACKEND, on=self.rng.choice((True, False)))
         most = max(1, len(self.hosts) - 1)
         for host in self.rng.sample(self.hosts, self.rng.randint(min(2, most), most)):
-            self.run(self.rng.choice((0.0, 2.0)))
+            await self.run(self.rng.choice((0.0, 2.0)))
             self._switch(host, on=True)
 
-    def split(self) -> None:
+    async def split(self) -> None:
         if len(self.hosts) == 1:
             return
         hosts, size = self.rng.sample(self.hosts, len(self.hosts)), self.rng.randint(1, len(self.hosts) // 2)
-        self.world.tell(WORLD, f"{' '.join(host.name for host in hosts[:size])} are cut off")
-        self.world.heal()
-        self.world.partition(hosts[:size], hosts[size:])
+        self.cluster.log(f"{' '.join(host.name for host in hosts[:size])} are cut off")
+        self.cluster.heal()
+        self.cluster.partition(hosts[:size], hosts[size:])
 
-    def heal(self) -> None:
-        self.world.tell(WORLD, "the network is whole")
-        self.world.heal()
+    async def heal(self) -> None:
+        self.cluster.log("the network is whole")
+        self.cluster.heal()
 
 
 def _backends(host: Host, vip: VIPKey) -> set[BackendKey]:
-    core = None if host.process is None else host.process.node
-    assert isinstance(core, BalancerCore), "only running hosts are checked"
-    resolution = core.state.resolutions.get(vip)
+    resolution = host.daemon.state.resolutions.get(vip)
     return set() if resolution is None else {backend.key for backend in resolution.vip.backends}
 
 
-def run_seed(seed: int) -> Outcome:
+@on_virtual_clock
+async def run_seed(seed: int, story: Story | None = None) -> Outcome:
     """Run the scenario of a seed."""
-    world = _World(seed)
+    async with open_cluster(seed, story) as cluster:
+        return await _play(_World(cluster))
+
+
+async def _play(world: _World) -> Outcome:
     acts = (
         world.write,
         world.delete,
@@ -220,16 +205,13 @@ def run_seed(seed: int) -> Outcome:
         world.split,
         world.heal,
     )
-    try:
-        for _ in range(4):
-            world.write()
-        world.run(10.0)
-        for _ in range(world.rng.randint(3, 8)):
-            world.rng.choice(acts)()
-            world.run(world.rng.choice(_PAUSES))
-        world.heal()
-        world.run(_SETTLED_SECONDS)
-        world.check_agreement()
-    except SimulationFailed as error:
-        world.findings[f"{error}: {error.__cause__!r}"] = None
-    return Outcome(seed, tuple(world.findings), tuple(world.story.last()), world.judged)
+    for _ in range(4):
+        await world.write()
+    await world.run(10.0)
+    for _ in range(world.rng.randint(3, 8)):
+        await world.rng.choice(acts)()
+        await world.run(world.rng.choice(_PAUSES))
+    await world.heal()
+    await world.run(_SETTLED_SECONDS)
+    world.check_agreement()
+    return world.cluster.outcome(world.findings, world.judged)

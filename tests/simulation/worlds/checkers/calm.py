@@ -12,15 +12,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.vips.model import VIP, BackendKey, VIPKey
-
-if TYPE_CHECKING:
-    from pyminuteman.testing.simulation.machines import Machine, Machines
-    from pyminuteman.testing.simulation.world import Simulation
+from tests.simulation.worlds.cluster import Cluster
+from tests.simulation.worlds.daemon import Daemon
+from tests.simulation.worlds.machines import Machine
 
 FEW_SECONDS: Final = 3.0
 """How long fewer than half of the backends may be in use. A probe's answer may take this long."""
@@ -52,11 +50,11 @@ class Calm:
         syncs: How many syncs were checked.
     """
 
-    def __init__(self, world: Simulation, machines: Machines, vips: Iterable[VIP], replicas: Collection[BackendKey]) -> None:
+    def __init__(self, cluster: Cluster, vips: Iterable[VIP], replicas: Collection[BackendKey]) -> None:
         self.findings: list[str] = []
         self.syncs = 0
-        self._world = world
-        self._machines = machines
+        self._cluster = cluster
+        self._machines = cluster.machines
         self._vips = tuple(vips)
         self._replicas = replicas
         self._services: dict[tuple[str, VIPKey], _Service] = {}
@@ -72,8 +70,9 @@ class Calm:
         service = self._services.get((address, vip))
         return [] if service is None else service.in_use
 
-    def synced(self, machine: Machine) -> None:
+    def synced(self, daemon: Daemon) -> None:
         """Check a kernel that has just been programmed."""
+        machine = daemon.machine
         if machine.address not in self._operations:
             return  # the cluster is still starting
         self.syncs += 1
@@ -82,12 +81,8 @@ class Calm:
 
     def look_at_capacity(self, *, is_strained: bool) -> None:
         """Check rule 5. Call it regularly, with whether overload or delay is all that is wrong with the backends."""
-        now = self._world.now
-        deciding = {
-            process.host.endpoint.address
-            for process in self._world.processes
-            if isinstance(process.node, BalancerCore) and process.node.begun_at < inf and not process.paused
-        }
+        now = self._cluster.now
+        deciding = {host.address for host in self._cluster.hosts if host.daemon is not None and host.daemon.is_deciding}
         for (address, vip), service in self._services.items():
             has_few = 2 * len(service.in_use) < service.usual
             if not (has_few and is_strained and address in deciding):
@@ -113,8 +108,6 @@ class Calm:
     def _check_service(self, address: str, vip: VIP, scheduler: str, weights: dict[BackendKey, int]) -> None:
         in_use = sorted(key for key, weight in weights.items() if weight)
         service = self._services.setdefault((address, vip.key), _Service(scheduler, len(in_use)))
-        if in_use != service.in_use:
-            self._world.tell(address, f"sends {vip.key} to {' '.join(map(str, in_use)) or 'nobody'}")
         if not in_use:
             self._report(address, f"refuses connections: no backend of {vip.key} has a weight")
         for key in sorted(service.used - weights.keys()):
@@ -134,5 +127,5 @@ class Calm:
 
     def _report(self, address: str, what: str) -> None:
         if len(self.findings) < _FINDINGS_MAX:
-            self._world.tell("checker", f"{address} {what}")
-            self.findings.append(f"{self._world.now:.2f} {address} {what}")
+            self._cluster.tell("checker", f"{address} {what}")
+            self.findings.append(f"{self._cluster.now:.2f} {address} {what}")

@@ -6,13 +6,10 @@ Documents are mistyped, a Marathon changes its leader, a Consul hides things fro
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
-from math import inf
+from collections.abc import Iterable
 from random import Random
 from typing import Any, Final, Protocol
 
-from pyminuteman.controller.claims.own import SourceSnapshot
-from pyminuteman.controller.claims.sources import REPORT_AFTER_SECONDS
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.consul.answers import VisibleInstances, read_failing, read_instances
 from pyminuteman.sources.keyed import KeyedVIPs
@@ -44,49 +41,6 @@ class VIPSource(Protocol):
 
     def mend(self) -> None:
         """Repair the fault."""
-
-
-class Readers:
-    """A stand-in for the :class:`~pyminuteman.controller.claims.sources.SourceRunner` of each source of a machine."""
-
-    def __init__(self, sources: Sequence[VIPSource]) -> None:
-        self._sources = sources
-        self._states: dict[str, SourceState | None] = {}
-        self._unread_at: dict[str, float] = {}
-        """When each failing source will have failed for more than a moment."""
-        self._unread: set[str] = set()
-
-    @property
-    def due(self) -> float:
-        return min((at for name, at in self._unread_at.items() if name not in self._unread), default=inf)
-
-    def begin(self, now: float) -> None:
-        for source in self._sources:
-            source.begin(now)
-
-    def read(self, now: float) -> None:
-        self._states = {source.name: source.read(now) for source in self._sources}
-        failing = [source.name for source in self._sources if not source.is_readable]
-        self._unread_at = {name: self._unread_at.get(name, now + REPORT_AFTER_SECONDS) for name in failing}
-        self.run(now)
-
-    def run(self, now: float) -> bool:
-        """Mark the sources that have failed for long enough; return whether that is news."""
-        before, self._unread = self._unread, {name for name, at in self._unread_at.items() if at <= now}
-        return self._unread != before
-
-    def snapshots(self) -> list[SourceSnapshot]:
-        return [
-            SourceSnapshot(
-                source.name,
-                self._states[source.name],
-                gives_orders=isinstance(source, Files),
-                is_file=isinstance(source, Files),
-                is_unread=source.name in self._unread,
-                has_agent=isinstance(source, Consul),
-            )
-            for source in self._sources
-        ]
 
 
 class Documents:
@@ -268,7 +222,7 @@ class Consul:
 
     def err(self, rng: Random, now: float) -> str:
         del now
-        if rng.random() < 0.5:  # noqa: PLR2004 - a coin
+        if rng.random() < 0.5:
             self._has_access = False
             return "hides everything from its token"
         self.is_readable = False

@@ -19,13 +19,13 @@ from statistics import median
 from typing import Final
 
 from pyminuteman.controller.backends.evidence.comparison import PAUSE_MAX_SECONDS
-from pyminuteman.testing.simulation.balancing import Outcome
-from pyminuteman.testing.simulation.calm_vips import happens
-from pyminuteman.testing.simulation.conversations import FAULTS, PROTOCOLS, Server, Talk, converse
-from pyminuteman.testing.simulation.sampling_host import OWN_ADDRESS, SamplingHost
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.story import WORLD, Story
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
+from tests.simulation.worlds.calm_vips import happens
+from tests.simulation.worlds.cluster import Outcome
+from tests.simulation.worlds.conversations import FAULTS, PROTOCOLS, Server, Talk, converse
+from tests.simulation.worlds.sampling_host import OWN_ADDRESS, SamplingHost
 
 KINDS: Final = ("innocent", "innocent", "innocent", "grey", "grey", "hostile")
 """The kinds of day, which the seeds take in turn."""

@@ -3,18 +3,16 @@
 1. It never gives a weight back to a demoted server.
 2. It never removes the primary once that has had a weight, since its connections would end.
 3. While ``is_exclusive`` is set, it never gives a weight to two servers.
+4. If its own checks see a failover, it removes the old primary, so that its clients reconnect.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.model import BackendKey
-
-if TYPE_CHECKING:
-    from pyminuteman.testing.simulation.machines import Machine
-    from pyminuteman.testing.simulation.world import Simulation
+from tests.simulation.worlds.cluster import Cluster
+from tests.simulation.worlds.daemon import Daemon
+from tests.simulation.worlds.machines import Machine
 
 
 class OneWriter:
@@ -26,13 +24,13 @@ class OneWriter:
         syncs: How many syncs were checked.
     """
 
-    def __init__(self, world: Simulation, service: ServiceKey) -> None:
+    def __init__(self, cluster: Cluster, service: ServiceKey) -> None:
         self.primary: BackendKey | None = None
         self.stayed: set[str] = set()
         self.is_exclusive = False
         self.findings: list[str] = []
         self.syncs = 0
-        self._world = world
+        self._cluster = cluster
         self._service = service
         self._weights: dict[str, dict[BackendKey, int]] = {}
         self._used: set[tuple[str, BackendKey]] = set()
@@ -42,16 +40,20 @@ class OneWriter:
         """The servers to which a machine's kernel sends new connections."""
         return sorted(key for key, weight in self._read(machine).items() if weight)
 
-    def synced(self, machine: Machine) -> None:
+    def check_cut(self, machine: Machine) -> None:
+        """Call this once a machine's own checks have had the time to see a failover."""
+        for key in self._read(machine).keys() - {self.primary}:
+            self._report(machine.address, f"leaves its clients connected to the demoted {key}")
+
+    def synced(self, daemon: Daemon) -> None:
         """Check a kernel that has just been programmed."""
-        address, weights = machine.address, self._read(machine)
+        address, weights = daemon.machine.address, self._read(daemon.machine)
         before, self._weights[address] = self._weights.get(address, {}), weights
         in_use = sorted(key for key, weight in weights.items() if weight)
         is_checked = address in self.stayed and self.primary is not None
         self.syncs += is_checked
         if weights == before:
             return
-        self._world.tell(address, f"sends writes to {' '.join(map(str, in_use)) or 'nobody'}")
         self._used.update((address, key) for key in in_use)
         if not is_checked:
             return
@@ -71,5 +73,5 @@ class OneWriter:
         return {BackendKey(row.address, row.port): row.weight for row in snapshot.destinations(self._service)}
 
     def _report(self, address: str, what: str) -> None:
-        self._world.tell("checker", f"{address} {what}")
-        self.findings.append(f"{self._world.now:.2f} {address} {what}")
+        self._cluster.tell("checker", f"{address} {what}")
+        self.findings.append(f"{self._cluster.now:.2f} {address} {what}")

@@ -2,7 +2,7 @@
 
 A seed draws which machines have a node and the VIP's file, the check's kind and timing, who is away, how and how long.
 An old primary that returns goes on claiming its role for a while, but for less than the check's ``rise`` takes.
-:class:`~pyminuteman.testing.checkers.one_writer.OneWriter` checks the kernels. In the end, all must use the primary alone.
+:class:`~tests.simulation.worlds.checkers.one_writer.OneWriter` checks the kernels. In the end, all must use the primary alone.
 Two things must happen soon after the nodes hear each other again:
 
 1. A node that returns stops using a server that the others have found demoted.
@@ -17,26 +17,24 @@ from itertools import product
 from random import Random
 from typing import Final
 
+import trio
+
 from pyminuteman.controller.backends.evidence.probe_records import Gateway
 from pyminuteman.controller.backends.probes.witnesses import Routes
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.membership.config import MembershipConfig
-from pyminuteman.membership.effects import Effect, MemberStatus
-from pyminuteman.membership.records import Record
-from pyminuteman.testing.checkers.one_writer import OneWriter
-from pyminuteman.testing.simulation.balancers import BalancerCore, Balancers
-from pyminuteman.testing.simulation.balancing import Outcome
-from pyminuteman.testing.simulation.calm_days import SETTLED_SECONDS
-from pyminuteman.testing.simulation.calm_vips import Listed, happens
-from pyminuteman.testing.simulation.process import Host
+from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.testing.simulation.seeds import seeded
-from pyminuteman.testing.simulation.stores import StoreCore
-from pyminuteman.testing.simulation.story import WORLD, Story
-from pyminuteman.testing.simulation.world import PORT, Simulation, SimulationFailed
+from pyminuteman.testing.simulation.story import Story
+from pyminuteman.testing.simulation.world import PORT
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
+from tests.simulation.worlds.calm_days import SETTLED_SECONDS
+from tests.simulation.worlds.calm_vips import Listed, happens
+from tests.simulation.worlds.checkers.one_writer import OneWriter
+from tests.simulation.worlds.cluster import Cluster, Host, Outcome, open_cluster
+from tests.support.virtual_time import on_virtual_clock
 
 _SERVICE: Final = ServiceKey.tcp("11.0.0.1", 5432)
 _CHECK_PORT: Final = 8008
@@ -49,6 +47,7 @@ _GATEWAY: Final = Gateway("10.255.255.254", 1, is_on_the_way=False)
 _TIMERS_SECONDS: Final = (0.4, 1.0, 3.0, 5.0, 10.0, 15.0, 20.0, 60.0, 70.0, 130.0)
 """Suspicion, a member's death, a host's silence, a blocked loop, a host's death, a handover, an orphan, and the lease."""
 _SUSPICION_SECONDS: Final = 1.5
+_PROMOTION_SECONDS: Final = 2.0
 _SOON_SECONDS: Final = 3.0
 _RETURN_SECONDS: Final = 45.0
 """Beside its ``rise``, a return may take this long: the search for lost members, a starting daemon, and a doubted link."""
@@ -81,6 +80,7 @@ class Absence:
         falls_silent: Whether an old primary that stayed ignores its check, instead of answering that it is a replica.
         is_check_hidden: Whether a firewall lets only each server itself reach the port of its check.
         sets_rise: Whether the check sets its ``rise``, which then counts whole intervals.
+        has_gateway: Whether the hosts have a router, whose answers show that their own link works.
     """
 
     nodes: tuple[str, ...]
@@ -95,6 +95,7 @@ class Absence:
     is_check_hidden: bool = False
     check: str = "http"
     sets_rise: bool = True
+    has_gateway: bool = True
 
     @property
     def rise_seconds(self) -> float:
@@ -141,37 +142,26 @@ def draw(rng: Random, of_check: Random | None = None) -> Absence:
     )
 
 
-class _CoreWithGateway(BalancerCore):
-    _routes = Routes(gateway_for=lambda _address: _GATEWAY)
-
-
-class _BehindAGateway(Balancers):
-    def make(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:
-        return _CoreWithGateway(me, config=config, rng=rng, wall_offset=wall_offset, cores=self)
-
-
 class Database:
     """The machines of an absence, and what can happen to them."""
 
-    def __init__(self, absence: Absence, seed: int, story: Story) -> None:
-        self.absence = absence
-        cores = _BehindAGateway(seed)
-        self.machines = cores.machines
+    def __init__(self, absence: Absence, cluster: Cluster) -> None:
+        self.absence, self.cluster, self.machines = absence, cluster, cluster.machines
+        if absence.has_gateway:
+            cluster.settings.routes = Routes(gateway_for=lambda _address: _GATEWAY)
         self.machines.role_port = _CHECK_PORT
-        self.world = Simulation(seed, nodes=len(absence.nodes), core=cores, story=story)
-        self.machines.clock = lambda: self.world.now
-        self.hosts = dict(zip(absence.nodes, self.world.hosts, strict=True))
+        self.hosts = dict(zip(absence.nodes, cluster.add_hosts(len(absence.nodes)), strict=True))
         self.addresses = {"old": "10.99.0.1", "new": "10.99.0.2"}
-        self.addresses |= {name: host.endpoint.address for name, host in self.hosts.items()}
-        self.log(f"{absence}; {self.addresses}")
-        for name in absence.nodes:
-            self.machines.add(self.addresses[name], [Listed("vips", [self._vip()])] if name in absence.files else [])
+        self.addresses |= {name: host.address for name, host in self.hosts.items()}
+        self.cluster.log(f"{absence}; {self.addresses}")
+        for name in absence.files:
+            cluster.give(self.hosts[name], Listed("vips", [self._vip()]))
         for name in "old", "new":
             self.machines.servers |= {self.server(name), self._check_port(name)}
         self.machines.replicas.add(self._check_port("new"))
         self._hide_checks()
-        self.checker = OneWriter(self.world, _SERVICE)
-        cores.after_sync.append(self.checker.synced)
+        self.checker = OneWriter(self.cluster, _SERVICE)
+        cluster.settings.after_sync.append(self.checker.synced)
 
     def _vip(self) -> VIP:
         policy = self.absence.policy
@@ -196,16 +186,13 @@ class Database:
             if client != server:
                 self.machines.block(self.addresses[client], self._check_port(server), Result.REFUSED)
 
-    def log(self, what: str) -> None:
-        self.world.tell(WORLD, what)
-
-    def wait_for(self, primary: str, seconds: float) -> None:
+    async def wait_for(self, primary: str, seconds: float) -> None:
         """Run until all hosts use this server alone, or report those that do not after this time."""
-        end = self.world.now + seconds
-        while self.world.now < end and self._astray(primary):
-            self.world.run(seconds=0.25)
+        end = self.cluster.now + seconds
+        while self.cluster.now < end and self._astray(primary):  # noqa: ASYNC110 - no kernel signals
+            await trio.sleep(0.25)
         for name in self._astray(primary):
-            self.checker.findings.append(f"{self.world.now:.2f} {name} does not use {primary} alone after {seconds:.0f} s")
+            self.checker.findings.append(f"{self.cluster.now:.2f} {name} does not use {primary} alone after {seconds:.0f} s")
 
     def _astray(self, primary: str) -> list[str]:
         return [name for name in self.hosts if self.uses(name) != [self.server(primary)]]
@@ -213,14 +200,16 @@ class Database:
     def uses(self, name: str) -> list[BackendKey]:
         return self.checker.in_use(self.machines.by_address[self.addresses[name]])
 
-    def wait_for_reunion(self) -> None:
-        end = self.world.now + _RETURN_SECONDS
-        while self.world.now < end and not self._is_united():
-            self.world.run(seconds=0.25)
+    async def wait_for_reunion(self) -> None:
+        end = self.cluster.now + _RETURN_SECONDS
+        while self.cluster.now < end and not self._is_united():  # noqa: ASYNC110 - on a virtual clock
+            await trio.sleep(0.25)
 
     def _is_united(self) -> bool:
-        for process in self.world.processes:
-            heard = sum(member.status is MemberStatus.ALIVE for member in process.node.members().values())
+        for host in self.hosts.values():
+            if host.daemon is None or host.daemon.runner is None:
+                return False
+            heard = sum(member.status is MemberStatus.ALIVE for member in host.daemon.runner.membership.members().values())
             if heard < len(self.hosts) - 1:
                 return False
         return True
@@ -228,15 +217,15 @@ class Database:
     # The database
 
     def demote(self) -> None:
-        self.log("old gives up its role")
+        self.cluster.log("old gives up its role")
         self.machines.replicas.add(self._check_port("old"))
 
     def silence(self) -> None:
-        self.log("old ignores its check")
+        self.cluster.log("old ignores its check")
         self.machines.away_until[self._check_port("old")] = float("inf")
 
     def promote(self) -> None:
-        self.log("new is the primary")
+        self.cluster.log("new is the primary")
         self.machines.replicas.remove(self._check_port("new"))
         self.checker.primary = self.server("new")
 
@@ -244,28 +233,26 @@ class Database:
 
     def leave(self) -> None:
         absence = self.absence
-        self.log(f"away: {' '.join(absence.away)} ({absence.kind})")
+        self.cluster.log(f"away: {' '.join(absence.away)} ({absence.kind})")
         if absence.kind in OF_MACHINES:
             self._cut_off(absence.away)
         for host in self._away_hosts():
             if absence.kind in {"pause", "freeze"}:
-                self.world.pause(host, absence.seconds)
+                self.cluster.pause(host, absence.seconds)
             elif absence.kind == "stop":
-                self.world.ask(host, _announce_restart)
-                self.world.call_at(self.world.now + 0.05, self.world.kill, host)
-            elif absence.kind in {"crash", "no power"}:
-                self.world.kill(host)
-            if absence.kind == "no power":
-                self.machines.switch(host.endpoint.address, on=False)
+                self.cluster.stop(host)
+            elif absence.kind == "crash":
+                self.cluster.kill(host)
+            elif absence.kind == "no power":
+                self.cluster.switch(host, on=False)
 
     def come_back(self) -> None:
-        self.log("they are back")
+        self.cluster.log("they are back")
         self.machines.blocked.clear()
         self._hide_checks()
-        self.world.heal()
+        self.cluster.heal()
         for host in self._away_hosts():
-            self.machines.switch(host.endpoint.address, on=True)
-            self.world.start(host)
+            self.cluster.switch(host, on=True)
 
     def _away_hosts(self) -> list[Host]:
         return [host for name, host in self.hosts.items() if name in self.absence.away]
@@ -280,62 +267,68 @@ class Database:
             for client in far:
                 self.machines.block(client, BackendKey(_GATEWAY.address, 0), Result.SILENT)
         away = self._away_hosts()
-        self.world.partition(away, [host for host in self.world.hosts if host not in away])
+        self.cluster.partition(away, [host for host in self.cluster.hosts if host not in away])
 
 
-def _announce_restart(core: object, now: float) -> list[Effect]:
-    return core.announce_restart(now) if isinstance(core, BalancerCore) else []
-
-
-def play(database: Database) -> None:
+async def play(database: Database) -> None:
     """Let the absence happen, and leave the findings with the database's checker."""
-    absence, world, checker = database.absence, database.world, database.checker
-    world.run(seconds=SETTLED_SECONDS)
-    database.wait_for("old", absence.rise_seconds + _RETURN_SECONDS)
-    world.run(seconds=2 * absence.policy.interval_seconds)  # the last checking host has decided too
+    absence, checker = database.absence, database.checker
+    await trio.sleep(SETTLED_SECONDS)
+    await database.wait_for("old", absence.rise_seconds + _RETURN_SECONDS)
+    await trio.sleep(2 * absence.policy.interval_seconds)  # the last checking host has decided too
     is_old_away = "old" in absence.away and absence.kind in OF_MACHINES
     gone = absence.away if absence.kind in OF_MACHINES else ()
     checker.stayed = {database.addresses[name] for name in absence.nodes if name not in gone}
     if absence.fails_over or not is_old_away:
         checker.primary = None if absence.fails_over else database.server("old")
-    world.run(seconds=0.1)
+    await trio.sleep(0.1)
     database.leave()
     if absence.fails_over:
         _fail_over(database, is_old_away=is_old_away)
-    world.run(seconds=absence.seconds)
+    await trio.sleep(absence.seconds)
     stayed = set(absence.nodes).difference(absence.away)
+    _check_cuts(database)
     has_followed = not stayed.isdisjoint(absence.files) and all(
         database.uses(name) == [database.server("new")] for name in stayed
     )
     database.come_back()
-    database.wait_for_reunion()
+    await database.wait_for_reunion()
     if has_followed:
-        _watch_returning_nodes(database)
+        await _watch_returning_nodes(database)
     elif not absence.fails_over and is_old_away and "old" in absence.nodes and absence.kind != "no power":
         rise_seconds = absence.rise_seconds if absence.sets_rise else 0.0
-        database.wait_for("old", rise_seconds + absence.policy.timeout_seconds + _SOON_SECONDS)
-    world.run(seconds=absence.claim_seconds + absence.policy.longest_detection_seconds)
-    database.wait_for("new" if absence.fails_over else "old", absence.rise_seconds + _RETURN_SECONDS)
-    world.run(seconds=15.0)  # a host that waited for a timer might admit the old primary only now
+        await database.wait_for("old", rise_seconds + absence.policy.timeout_seconds + _SOON_SECONDS)
+    await trio.sleep(absence.claim_seconds + absence.policy.longest_detection_seconds)
+    await database.wait_for("new" if absence.fails_over else "old", absence.rise_seconds + _RETURN_SECONDS)
+    await trio.sleep(15.0)  # a host that waited for a timer might admit the old primary only now
 
 
-def _watch_returning_nodes(database: Database) -> None:
+def _check_cuts(database: Database) -> None:
     absence = database.absence
-    database.world.run(seconds=_SOON_SECONDS)
+    if not absence.fails_over or absence.check != "http":
+        return  # only a wrong answer shows to every host that the new primary had another role
+    if absence.seconds < _PROMOTION_SECONDS + absence.rise_seconds + absence.policy.longest_detection_seconds + _SOON_SECONDS:
+        return
+    for name in sorted(set(absence.files).difference(absence.away)):
+        database.checker.check_cut(database.hosts[name].machine)
+
+
+async def _watch_returning_nodes(database: Database) -> None:
+    absence = database.absence
+    await trio.sleep(_SOON_SECONDS)
     # A node with the file follows its own check, and an old primary keeps the clients that were cut off with it.
     if not set(absence.files).isdisjoint(absence.away):
         return
     for name in absence.away:
         if name in absence.nodes and database.server("old") in database.uses(name):
-            database.checker.findings.append(f"{database.world.now:.2f} {name} is back, and uses the demoted server")
+            database.checker.findings.append(f"{database.cluster.now:.2f} {name} is back, and uses the demoted server")
 
 
 def _fail_over(database: Database, *, is_old_away: bool) -> None:
-    absence, world = database.absence, database.world
-    promoted_at = world.now + min(2.0, absence.seconds / 2)
-    world.call_at(promoted_at, Database.promote, database)
+    absence, cluster = database.absence, database.cluster
+    cluster.call_after(min(_PROMOTION_SECONDS, absence.seconds / 2), database.promote)
     if is_old_away:
-        world.call_at(world.now + absence.seconds + absence.claim_seconds, Database.demote, database)
+        cluster.call_after(absence.seconds + absence.claim_seconds, database.demote)
         return
     (database.silence if absence.falls_silent and "old" not in absence.files else database.demote)()
     # Like any balancer, a host uses both while one has risen and the other has yet to fall. Here there was time for both.
@@ -345,16 +338,13 @@ def _fail_over(database: Database, *, is_old_away: bool) -> None:
         database.checker.is_exclusive = False
 
 
-def run(absence: Absence, seed: int = 0, story: Story | None = None) -> Outcome:
+@on_virtual_clock
+async def run(absence: Absence, seed: int = 0, story: Story | None = None) -> Outcome:
     """Run one absence."""
-    story = story or Story()
-    database = Database(absence, seed, story)
-    findings = database.checker.findings
-    try:
-        play(database)
-    except SimulationFailed as error:
-        findings.append(f"{error}: {error.__cause__!r}")
-    return Outcome(seed, tuple(findings), tuple(story.last()), {"syncs": database.checker.syncs})
+    async with open_cluster(seed, story) as cluster:
+        database = Database(absence, cluster)
+        await play(database)
+        return cluster.outcome(database.checker.findings, {"syncs": database.checker.syncs})
 
 
 def run_seed(seed: int, story: Story | None = None) -> Outcome:

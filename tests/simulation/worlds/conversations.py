@@ -10,7 +10,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from pyminuteman.host.second_chance.packets import Segment, SegmentKind
-from pyminuteman.testing.simulation.sampling_host import OWN_ADDRESS, Row, SamplingHost
+from tests.simulation.worlds.sampling_host import OWN_ADDRESS, Row, SamplingHost
 
 DATA, FIN, RESET = SegmentKind.DATA, SegmentKind.FIN, SegmentKind.RESET
 PATIENCE_SECONDS: Final = 5.0

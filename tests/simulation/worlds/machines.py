@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
 from typing import Final, NamedTuple
 
+import trio
+
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.health.faults.host_faults import CONNTRACK, HostFaults, Table
+from pyminuteman.health.faults.host_faults import CONNTRACK, Fault, HostFaults, Table
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs.records import DESTINATION
 from pyminuteman.testing.fake_kernel import FakeKernel
-from pyminuteman.testing.simulation.vip_sources import VIPSource
 from pyminuteman.vips.model import BackendKey
+from tests.simulation.worlds.vip_sources import VIPSource
 
 REPEAT_SECONDS: Final = 1.0
 """Linux repeats an unanswered SYN after this time (TCP_TIMEOUT_INIT), and then doubles it."""
@@ -47,6 +48,7 @@ class Machine:
     ledger: Ledger = field(default_factory=lambda: Ledger(None, boot=""))
     sources: list[VIPSource] = field(default_factory=list)
     is_on: bool = True
+    boots: int = 0
 
     def weight(self, service: bytes, destination: bytes) -> int | None:
         """A destination's weight in the kernel; None if it is missing."""
@@ -69,7 +71,6 @@ class Machines:
         overloaded: The share of SYNs that find a server's accept queue full.
         full_tables: The machines whose conntrack table is full, so that they can open no connection.
         loss: The share of packets that the network loses.
-        clock: Returns the simulation's time.
     """
 
     def __init__(self, rng: Random) -> None:
@@ -86,13 +87,12 @@ class Machines:
         self._dropped_since: dict[tuple[str, BackendKey], float] = {}
         self.full_tables: set[str] = set()
         self.loss = 0.0
-        self.clock: Callable[[], float] = lambda: 0.0
         self._rng = rng
         self._drops: Counter[str] = Counter()
         self._faults: defaultdict[str, HostFaults] = defaultdict(HostFaults)
 
-    def add(self, address: str, sources: list[VIPSource]) -> None:
-        self.by_address[address] = Machine(address, sources=sources)
+    def add(self, address: str) -> Machine:
+        return self.by_address.setdefault(address, Machine(address))
 
     def switch(self, address: str, *, on: bool) -> None:
         """Power a machine on or off; powering off clears its table."""
@@ -100,6 +100,7 @@ class Machines:
         machine.is_on = on
         if not on:
             machine.kernel, machine.ledger = FakeKernel(), Ledger(None, boot="")
+            machine.boots += 1
         self.version += 1
 
     def serve(self, backend: BackendKey, *, on: bool) -> None:
@@ -132,7 +133,7 @@ class Machines:
         result = self.connect(client, server)
         if result is Result.SILENT:
             return _NO_REPLY
-        sent_at = next((at for at in _SYN_SECONDS if self._gets_through(client, server, self.clock() + at)), None)
+        sent_at = next((at for at in _SYN_SECONDS if self._gets_through(client, server, trio.current_time() + at)), None)
         if sent_at is None:
             return _NO_REPLY
         round_trip = self._round_trip_seconds(client, server.address)
@@ -142,13 +143,14 @@ class Machines:
             return Reply(result, sent_at + round_trip)
         return Reply(Result.FAILED if server in self.replicas else result, sent_at + 2 * round_trip)
 
-    def is_at_fault(self, client: str, began_at: float, now: float) -> bool:
-        """Whether a machine finds that its own table explains the silence of a check that began then."""
-        faults = self._faults[client]
+    def full_table(self, client: str, within_seconds: float) -> Fault | None:
+        """A machine's own table, if that explains the silence of a check which has taken so long."""
+        faults, now = self._faults[client], trio.current_time()
+        began_at = now - within_seconds
         if faults.needs_reading(now):
             table = Table(_TABLE_ENTRIES * (client in self.full_tables), _TABLE_ENTRIES, self._drops[client])
             faults.note_tables({CONNTRACK: table}, began_at, now)
-        return faults.full_table(began_at) is not None
+        return faults.full_table(began_at)
 
     def _gets_through(self, client: str, server: BackendKey, at: float) -> bool:
         if at < self.away_until.get(server, -inf):
