@@ -19,6 +19,8 @@ from pyminuteman.cli import trace
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.root import root
 from pyminuteman.controller.backends.steering import Steering
+from pyminuteman.controller.backends.watchers.signs_of_life import OpenConnections
+from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.health.monitor import Monitor
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.ipvs.plan import Plan, RemoveDestination
@@ -46,6 +48,13 @@ VIPS = [
     LARGE,
     *(VIP.tcp("198.18.2.1", port, [Backend("10.2.0.1", port)]) for port in range(1, 21)),
 ]
+
+
+@pytest.fixture(autouse=True)
+def _no_readings_by_timers(monkeypatch):
+    """These two read the kernel at their own pace, which is no cost of a question."""
+    monkeypatch.setattr(OpenConnections, "watch", lambda *_: trio.sleep_forever())
+    monkeypatch.setattr(ConnectionWatch, "run", lambda _: trio.sleep_forever())
 
 
 class Asked:
