@@ -250,6 +250,24 @@ async def test_concurrent_changes_merge_by_the_rules_of_their_kind(engine: Engin
 
 
 @engines
+async def test_a_removal_leaves_a_register_that_was_assigned_meanwhile(engine: Engine) -> None:
+    async with stores(engine, 2) as (_, (one, other)):
+        key = SharedKey.register("drain")
+
+        async def remove_if_undone() -> None:
+            if other.read(key) == b"undone":
+                await other.update(key, Remove())
+
+        for _ in range(10):
+            await one.update(key, Assign(b"undone"))
+            await until_async(lambda: other.read(key) == b"undone")
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(one.update, key, Assign(b"drained"))
+                nursery.start_soon(remove_if_undone)
+            await until_async(lambda: one.read(key) == other.read(key) == b"drained", seconds=10)
+
+
+@engines
 async def test_operations_in_one_call_are_done_in_order(engine: Engine) -> None:
     async with stores(engine, 1) as (_, (one,)):
         assert await one.update(SharedKey.set("s"), AddElement(b"a"), RemoveElement(b"a"), AddElement(b"b")) == {b"b"}

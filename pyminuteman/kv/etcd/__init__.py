@@ -239,12 +239,16 @@ class EtcdStore:
         for operation in operations:
             check_operation(key.kind, operation)
         raw = self._keys.shared(key)
+        seen = self.read(key)
         after: SharedValue | None = None
 
         def make(current: KeyValue | None) -> bytes | None:
             nonlocal after
             before = _read(key, current)
             after = changed(before, operations)
+            was_assigned_meanwhile = isinstance(before, bytes) and before != seen
+            if after is None and was_assigned_meanwhile:
+                after = before  # a removal takes only what its caller has seen, as with gossip
             encoded = None if after is None else encode_value(after)
             if encoded is not None and len(encoded) > self._limits.shared_value_max_bytes:
                 raise ValueTooLarge(

@@ -110,7 +110,8 @@ def _of_full_store(observation: Observation) -> Found:
     if older := sorted(record.name for record in records if is_older(record, FIRST_RELEASE_WITH_OLD_TOMBSTONES)):
         text = (
             f"the store holds {values + removed:,} shared values for {abbreviate(older)}, whose release also counts "
-            f"the drains and weights that were undone in the last day. {effect}. Upgrade those nodes, or {setting}"
+            f"the drains and weights that were undone in the last day. {effect}, and those nodes may ignore some. "
+            f"Upgrade those nodes, or {setting}"
         )
         yield "store", text
 
