@@ -76,10 +76,14 @@ static void withdraw_news(struct pmm_checks *c, struct pmm_check *check)
 
 static double patience(const struct pmm_check *check)
 {
+	bool is_going_on = check->result.outcome == PMM_GOING_ON;
+
 	if (check->order.routine.outcome != PMM_GOING_ON)
 		return 0;
-	if (!check->talk.has_texts && check->result.outcome != PMM_GOING_ON)
+	if (!is_going_on && !check->talk.has_texts)
 		return 0;
+	if (is_going_on && check->talk.has_texts && check->talk.size >= PMM_SHORT_REPLY)
+		return 0; /* or the server would send the rest of a large page meanwhile */
 	return fmin(BATCH_SECONDS, check->order.routine.interval * BATCH_FRACTION);
 }
 
@@ -182,7 +186,7 @@ static int keep_waiting(struct pmm_checks *c, struct pmm_check *check, double no
 	    epoll_ctl(c->epoll, check->events ? EPOLL_CTL_MOD : EPOLL_CTL_ADD, check->socket, &event))
 		return -1;
 	check->events = event.events;
-	if (now >= place_until)
+	if (now >= place_until || check->talk.has_texts)
 		pmm_agenda_give_up_place(&c->agenda, check);
 	pmm_agenda_set_timer(&c->agenda, check, check->has_place ? fmin(place_until, check->deadline) : check->deadline);
 	return 0;

@@ -76,6 +76,8 @@ static bool has_texts(const struct pmm_check *check)
 	const struct pmm_talk *talk = &check->talk;
 	const char *start = check->texts + dialogue->message_size, *part = start + dialogue->start_size;
 
+	if (check->order.routine.outcome != PMM_KNOWN && check->order.routine.outcome != PMM_GOING_ON)
+		return false;
 	if (talk->size < dialogue->start_size || memcmp(talk->reply, start, dialogue->start_size))
 		return false;
 	return memmem(talk->reply, talk->size, part, dialogue->part_size);
@@ -83,7 +85,7 @@ static bool has_texts(const struct pmm_check *check)
 
 static int make_room(struct pmm_talk *talk)
 {
-	uint32_t room = talk->room ? PMM_REPLY_MAX : PMM_SHORT_REPLY;
+	uint32_t room = talk->room ? 2 * talk->room : PMM_SHORT_REPLY; /* PMM_REPLY_MAX is one of these sizes */
 	char *grown = realloc(talk->reply, room);
 
 	if (!grown)
@@ -93,10 +95,11 @@ static int make_room(struct pmm_talk *talk)
 	return 0;
 }
 
-/* Reads all that has come, but of a known reply only the beginning. */
+/* Reads all that has come, but stops in a long reply as soon as that has the texts. */
 static int receive_reply(struct pmm_check *check)
 {
 	struct pmm_talk *talk = &check->talk;
+	bool had_texts = talk->has_texts; /* then the caller has asked for more, or has yet to */
 
 	for (int outcome = EALREADY;; outcome = PMM_GOING_ON) {
 		ssize_t count;
@@ -114,7 +117,7 @@ static int receive_reply(struct pmm_check *check)
 		talk->is_known = talk->has_texts && check->order.routine.outcome == PMM_KNOWN;
 		if (talk->size == PMM_REPLY_MAX)
 			return PMM_ENDED;
-		if (talk->is_known && talk->size >= PMM_SHORT_REPLY)
+		if (talk->has_texts && talk->size >= PMM_SHORT_REPLY && (talk->is_known || !had_texts))
 			return PMM_GOING_ON;
 	}
 }

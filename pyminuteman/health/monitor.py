@@ -35,7 +35,7 @@ from pyminuteman.health.running.lateness import Lateness, delay_max
 from pyminuteman.health.running.runner import BATCH, Runner
 from pyminuteman.health.running.target_state import Health, Target, TargetState
 from pyminuteman.health.running.timetable import Timetable
-from pyminuteman.health.running.turns import Turns, descriptor_budget, first_delays, pace_of, share, share_of_places
+from pyminuteman.health.running.turns import Turns, descriptor_budget, first_delays, pace_of, share
 
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
@@ -66,11 +66,11 @@ class Monitor(Generic[K]):
         self._budget = descriptor_budget(open_files_max)
         self._wanted_by_tasks = 0
         """The descriptors that the checks outside of the thread would hold if they all ran at once."""
-        self._concurrency = concurrency
-        self._places_in_c = self._places_in_tasks = 0
-        """How many places the checks of each side need in an hour."""
+        self._places_an_hour = 0
+        """How many the checks in the thread need."""
         self._turns: Turns[TargetState[K]] = Turns(concurrency, self._budget)
         self._connections: Connections[TargetState[K]] = Connections(self._budget, in_thread=True, seed=dice.getrandbits(32))
+        self._connections.places = concurrency
         self._runner: Runner[TargetState[K]] = Runner(self._end)
         self._lateness: Lateness[TargetState[K]] = Lateness()
         self._clock = trio.lowlevel.current_clock()
@@ -114,7 +114,7 @@ class Monitor(Generic[K]):
             self._change(self._put, some, now, delays)
             yield
         self._targets = wanted
-        self._change(self._share)  # also without changes, because the last call may have ended before this
+        self._change(self._share_descriptors)  # also without changes, because the last call may have ended before this
         self._change(self._hand_over)
 
     async def repeat(self, keys: Iterable[K]) -> None:
@@ -251,7 +251,6 @@ class Monitor(Generic[K]):
             if watched.plain is not None and not watched.only_connects:
                 watched.hysteresis.due += next(delays)
         self._add(states)
-        self._share()
         self._hand_over()
 
     def _replace(self, watched: TargetState[K]) -> None:
@@ -290,20 +289,17 @@ class Monitor(Generic[K]):
     def _tally_needs(self, watched: TargetState[K], step: int) -> None:
         if watched.plain is None:
             self._wanted_by_tasks += step * watched.owner.descriptors
-            self._places_in_tasks += step * watched.places_an_hour
-        else:
-            self._places_in_c += step * watched.places_an_hour
+        elif not watched.only_connects:
+            self._places_an_hour += step * round(3600 / watched.target.policy.interval_seconds)
 
     def _due(self) -> float:
         if self._turns.waiting:
             return min(self._timetable.due, self._turns.due)
         return self._timetable.due
 
-    def _share(self) -> None:
+    def _share_descriptors(self) -> None:
         self._connections.descriptors = share(self._budget, self._wanted_by_tasks)
         self._turns.resize(share(self._budget, len(self._connections)))
-        self._connections.places = share_of_places(self._concurrency, self._places_in_c, self._places_in_tasks)
-        self._turns.limit_places(share_of_places(self._concurrency, self._places_in_tasks, self._places_in_c))
 
     def _schedule(self, watched: TargetState[K], news: News | None = None) -> None:
         """Have the next check made. If the last one is ``news`` from the thread, the thread may go on by itself."""
@@ -317,7 +313,7 @@ class Monitor(Generic[K]):
                     due=watched.due,
                     was_silent=watched.was_silent,
                     routine=routine,
-                    pace=pace_of(self._places_in_c, is_confirmed=watched.health.confirmed),
+                    pace=pace_of(self._places_an_hour, is_confirmed=watched.health.confirmed),
                 )
             except OSError:
                 pass  # there is no thread yet. The runner makes this check, or tells why it cannot.
@@ -464,9 +460,9 @@ async def open_monitor(*, concurrency: int = 64, dice: Random | None = None) -> 
     For type checkers, declare the key type first: ``monitor: Monitor[str]``.
 
     Args:
-        concurrency: How many checks start at the same time, 1 to 10,000. A check stops counting after 50 ms at most. Those
-            that only connect or whose last run timed out do not count. It also limits how many copies of one program run at
-            once. All checks together use at most half of the process's limit of open files.
+        concurrency: How many checks over plain TCP or HTTP start at the same time, and how many others: 1 to 10,000. A check
+            stops counting after 50 ms at most. Those that only connect or whose last run timed out do not count. It also limits
+            how many copies of one program run at once. All checks together use at most half of the limit of open files.
         dice: For the jitter of intervals.
 
     Raises:

@@ -45,6 +45,6 @@ class HealthConfig(SourceHealthConfig):
     """``[health]``: how this node checks backends, where their VIP and their source do not say."""
 
     concurrency: int = setting(64, whole(1, 10_000))
-    """How many checks the node starts at the same time, 1 to 10,000. A check stops counting after 50 ms at most. Checks
-    that only connect, and those whose last run timed out, do not count. It also limits how many copies of a program
-    ``exec`` checks run at once. A source cannot override this."""
+    """How many ``http`` and ``tcp`` checks the node starts at the same time, and how many of the other kinds, 1 to 10,000. A
+    check stops counting after 50 ms at most. Checks that only connect, and those whose last run timed out, do not count. It
+    also limits how many copies of a program ``exec`` checks run at once. A source cannot override this."""

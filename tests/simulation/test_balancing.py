@@ -96,7 +96,7 @@ FAULTS: dict[str, tuple[object, str, object, int]] = {
     "a backend returns with its host": (DecisionView, "doubt", lambda *_: None, 0),
     "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 0),
     "another node's report is a verdict": (rule, "_of_report", lambda *_: Trouble.UNHEALTHY, 29),
-    "other nodes' reports are ignored": (Grader, "_follow_reports", lambda *_: iter(()), 15),
+    "other nodes' reports are ignored": (Grader, "_follow_reports", lambda *_: iter(()), 13),
     "a VIP dies with its claimant": (Absences, "_begin", lambda *_: None, 155),
     "a loss is never held back": (Shrinkage, "exceeds", lambda *_: False, 6),
     "what was held back goes when half of it returns": (held_back, "QUIET_SECONDS", 0.0, 6),

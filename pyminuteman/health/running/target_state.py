@@ -89,11 +89,6 @@ class TargetState(Generic[K]):
     def only_connects(self) -> bool:
         return isinstance(self.plain, TCPCheck)
 
-    @property
-    def places_an_hour(self) -> int:
-        """How often it needs a place."""
-        return 0 if self.only_connects else round(3600 / self.target.policy.interval_seconds)
-
     def first_passes(self) -> FirstPasses | None:
         """The passes of a new check that cannot decide anything yet, so that C may count them."""
         policy = self.target.policy

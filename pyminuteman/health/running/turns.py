@@ -1,6 +1,7 @@
 """Decides which of the checks that are due may start, so that nobody's hanging checks delay another's. Pure.
 
-``csrc/health/pmm_agenda.c`` follows the same rules for the checks over plain TCP.
+``csrc/health/pmm_agenda.c`` follows the same rules for the checks over plain TCP. It has places of its own, because any fixed
+share would starve one side's slow checks while the other's places stand idle.
 
 1. There are ``concurrency`` places. A check gives up its place when it ends, or after the time that its :class:`Pace` gives.
 2. A check that only connects needs no place, and neither does one whose last run timed out. Both do little but wait.
@@ -67,15 +68,6 @@ def first_delays() -> Iterator[float]:
         yield from repeat(wave * _WAVE_SECONDS, _WAVE_CHECKS)
 
 
-def share_of_places(concurrency: int, checks_an_hour: int, of_others: int) -> int:
-    """The places for the checks in C, or for those in Python. Each side gets its part by its checks, and an eighth at least."""
-    if not checks_an_hour or not of_others:
-        return concurrency
-    least = concurrency // 8
-    part = concurrency * checks_an_hour // (checks_an_hour + of_others)
-    return max(1, min(max(least, part), concurrency - least))
-
-
 def share(budget: int, wanted_by_others: int) -> int:
     """The descriptors for the checks in C, or for those in Python. Each side gets half, and what the other one cannot use.
 
@@ -113,7 +105,7 @@ class Turns(Generic[T]):
         self.running: dict[T, Owner] = {}
         self.waiting: dict[T, float] = {}
         """Since when each one waits."""
-        self._concurrency = self._places_max = concurrency
+        self._concurrency = concurrency
         self._descriptors = self._free = descriptors
         self._spare = descriptors // 2
         self._places: OrderedDict[T, float] = OrderedDict()
@@ -128,11 +120,6 @@ class Turns(Generic[T]):
         """When :meth:`take` may find a check even if none ends."""
         times = (self._room_at(next(iter(owners))) for owners in self._rounds.values() if owners)
         return min(times, default=inf)
-
-    def limit_places(self, places: int) -> None:
-        self._places_max = places
-        while len(self._places) > places:
-            self._places.popitem(last=False)
 
     def resize(self, descriptors: int) -> None:
         """Change how many descriptors there are. The checks that run keep theirs."""
@@ -188,7 +175,7 @@ class Turns(Generic[T]):
         if owner.need is Need.SPARE_DESCRIPTOR:
             self._spare -= owner.descriptors
         if owner.need is Need.PLACE:
-            if len(self._places) == self._places_max:
+            if len(self._places) == self._concurrency:
                 self._places.popitem(last=False)  # its time is over, or this check would not have been allowed
             self._places[check] = now + PLACE_SECONDS
 
@@ -221,6 +208,6 @@ class Turns(Generic[T]):
     def _room_at(self, owner: Owner) -> float:
         if self._room(owner) <= 0:  # a command may overdraw by two, or it could wait for ever behind smaller checks
             return inf
-        if owner.need is Need.PLACE and len(self._places) == self._places_max:
+        if owner.need is Need.PLACE and len(self._places) == self._concurrency:
             return next(iter(self._places.values()))
         return -inf

@@ -236,17 +236,17 @@ async def test_only_many_checks_reset_and_only_what_the_server_has_closed(monkey
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize(("in_tasks", "at_once"), [(0, 8), (40, 4)])
+@pytest.mark.parametrize("in_tasks", [0, 40])
 @pytest.mark.parametrize("kind", KINDS)
-async def test_no_more_checks_start_than_there_are_places(monkeypatch, kind, in_tasks, at_once) -> None:
+async def test_no_more_checks_start_than_there_are_places_and_other_kinds_keep_theirs(monkeypatch, kind, in_tasks) -> None:
     monkeypatch.setattr(turns, "PLACE_SECONDS", PATIENCE_SECONDS)
     server = Server(STAYS)
     async with serving(server.serve) as place, open_monitor(concurrency=8) as monitor:
         others = {f"task {number}": Target(Slow(f"host{number}", 80), OFTEN) for number in range(in_tasks)}
         monitor.watch(dict.fromkeys(range(40), Target(KINDS[kind](*place), OFTEN)) | others)
-        await until_async(lambda: monitor.metrics()["waiting"] == 32 + in_tasks, lambda: str(monitor.metrics()))
-        await until_async(lambda: len(server.messages) == at_once)
-        assert monitor.metrics()["running"] == 8
+        await until_async(lambda: monitor.metrics()["waiting"] == (64 if in_tasks else 32), lambda: str(monitor.metrics()))
+        await until_async(lambda: len(server.messages) == 8)
+        assert monitor.metrics()["running"] == (16 if in_tasks else 8)
 
 
 @pytest.mark.trio
@@ -259,6 +259,31 @@ async def test_many_new_checks_begin_in_waves_and_a_later_one_does_not_wait_for_
         monitor.watch(many | {"later": many[0]})
         await more(monitor, 20)
         assert {key for key, health in monitor.known().items() if health.confirmed} == {0, 1, 2, "later"}
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("kind", ["http", "http-expect"])
+async def test_a_check_that_has_its_usual_reply_gives_up_its_place_although_the_server_stays(monkeypatch, kind) -> None:
+    monkeypatch.setattr(turns, "PLACE_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr("pyminuteman.health.monitor.delay_max", lambda _: PATIENCE_SECONDS)
+    async with serving(Server(GOOD, STAYS).serve) as place, open_monitor(concurrency=1) as monitor:
+        await settled(monitor, dict.fromkeys(range(30), Target(KINDS[kind](*place), replace(OFTEN, interval_seconds=0.3))))
+        await until_async(lambda: monitor.metrics()["running"] > 1)
+
+
+@pytest.mark.trio
+async def test_a_long_page_is_not_read_beyond_its_text(monkeypatch) -> None:
+    sizes, judge = [], HTTPCheck.passes
+    monkeypatch.setattr(
+        HTTPCheck, "passes", lambda check, reply, **more: sizes.append(len(reply)) or judge(check, reply, **more)
+    )
+    monkeypatch.setattr("pyminuteman.health.monitor.delay_max", lambda _: PATIENCE_SECONDS)
+    server = Server(OK + b"\r\nace", *[b"x" * 5000] * 40)
+    async with serving(server.serve) as place, open_monitor() as monitor:
+        await settled(monitor, {"web": Target(KINDS["http-expect"](*place), replace(OFTEN, interval_seconds=0.5))})
+        sizes.clear()
+        await more(monitor, 3)
+    assert min(sizes) < 30_000, "on a busy machine, some are judged late"
 
 
 @pytest.mark.trio

@@ -17,7 +17,6 @@ from pyminuteman.health.running.turns import (
     descriptor_budget,
     pace_of,
     share,
-    share_of_places,
 )
 
 A, B = Owner("a", Need.PLACE), Owner("b", Need.PLACE)
@@ -125,14 +124,6 @@ def test_only_lasting_delays_are_late() -> None:
 
 def test_a_check_that_does_not_get_its_turn_is_late() -> None:
     assert Lateness[str]().count([("old", 0), ("new", 5)], 10) == 1
-
-
-@pytest.mark.parametrize("concurrency", [2, 7, 64, 10_000])
-@pytest.mark.parametrize(("one", "other"), [(1, 1), (1, 10**6), (100, 2000), (5, 3)])
-def test_both_sides_get_places_and_together_no_more_than_there_are(concurrency, one, other) -> None:
-    parts = share_of_places(concurrency, one, other), share_of_places(concurrency, other, one)
-    assert min(parts) >= max(1, concurrency // 8)
-    assert concurrency - 1 <= sum(parts) <= concurrency
 
 
 @pytest.mark.parametrize("backends", [1000, 10_000, 100_000])
