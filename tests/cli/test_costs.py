@@ -53,8 +53,12 @@ VIPS = [
 @pytest.fixture(autouse=True)
 def _no_readings_by_timers(monkeypatch):
     """These two read the kernel at their own pace, which is no cost of a question."""
-    monkeypatch.setattr(OpenConnections, "watch", lambda *_: trio.sleep_forever())
-    monkeypatch.setattr(ConnectionWatch, "run", lambda _: trio.sleep_forever())
+
+    async def idle(*_):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(OpenConnections, "watch", idle)
+    monkeypatch.setattr(ConnectionWatch, "run", idle)
 
 
 class Asked:
