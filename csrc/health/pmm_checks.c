@@ -16,7 +16,6 @@
 /* Checks start at multiples of a tick, since waking up costs more than a check does. */
 static const double TICK_SECONDS = 0.05, SHORT_TICK_SECONDS = 0.005;
 static const double SHORT_PAUSE_SECONDS = 0.4; /* below this, the longer tick would shorten a pause too much */
-static const double PLACE_TICK_SECONDS = 0.01; /* a server's program answers such a check, and must not get bunches of them */
 /* Replies that look as usual wait for others before the caller is woken: so long, and at most this part of their interval. */
 static const double BATCH_SECONDS = 0.05, BATCH_FRACTION = 0.1;
 enum {
@@ -110,7 +109,7 @@ static void ring(struct pmm_checks *c)
 /* The time is rounded down, so that a failure is never noticed later than the interval says. */
 static void plan(struct pmm_checks *c, struct pmm_check *check, double due, double now)
 {
-	double tick = check->order.dialogue.place > 0 ? PLACE_TICK_SECONDS : TICK_SECONDS;
+	double tick = check->order.dialogue.tick > 0 ? check->order.dialogue.tick : TICK_SECONDS;
 
 	if (due - now < SHORT_PAUSE_SECONDS)
 		tick = SHORT_TICK_SECONDS;

@@ -51,6 +51,7 @@ struct pmm_dialogue {
 	uint8_t awaits_reply;
 	double linger;  /* how long to wait after a known reply for the server to close the connection */
 	double place;   /* for how long the check holds a place; 0 if it needs none */
+	double tick;    /* it starts at a multiple of this, together with others; 0 for the tick of checks that only connect */
 	uint8_t resets; /* whether it answers with a reset once the server has closed the connection */
 };
 

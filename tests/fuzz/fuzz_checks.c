@@ -93,9 +93,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	order.routine = (struct pmm_routine){
 		data[0] & 1 ? 60 : 0, 0, -INFINITY, INFINITY, INFINITY, data[0] & 2 ? PMM_KNOWN : PMM_GOING_ON, 0, 0
 	};
-	order.dialogue = (struct pmm_dialogue){ (const char *)data + 4,   data[1] % TEXT_MAX, data[2] % TEXT_MAX,
-						data[3] % TEXT_MAX,       !(data[0] & 4),     data[0] & 8 ? 60 : 0,
-						data[0] & 16 ? 60 : 1e-9, data[0] & 32 };
+	order.dialogue = (struct pmm_dialogue){
+		.texts = (const char *)data + 4,
+		.message_size = data[1] % TEXT_MAX,
+		.start_size = data[2] % TEXT_MAX,
+		.part_size = data[3] % TEXT_MAX,
+		.awaits_reply = !(data[0] & 4),
+		.linger = data[0] & 8 ? 60 : 0,
+		.place = data[0] & 16 ? 60 : 1e-9,
+		.resets = data[0] & 32,
+	};
 	sent_size = 0;
 	if (pmm_checks_new(&checks, 0, 1) || pmm_checks_order(checks, &order, 1, 2, 1))
 		abort();

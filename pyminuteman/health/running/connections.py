@@ -31,7 +31,7 @@ _SLACK_SECONDS: Final = 0.025
 _SLACK_FRACTION: Final = 0.25
 """A run that is longer or shorter than the last by more than both of these is news: probes are timed by the round trip, and a
 timeout that comes late may be a stall of this process."""
-_NO_PACE: Final = Pace(0.0, resets=False)
+_NO_PACE: Final = Pace(0.0, 0.0, resets=False)
 _LINGER_SECONDS: Final = 0.05
 """How long an HTTP server gets to finish its answer and close the connection, after its status line has decided."""
 

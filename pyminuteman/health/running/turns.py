@@ -27,6 +27,8 @@ PLACE_SECONDS: Final = 0.05
 """With 64 places, 1,280 hanging checks can start in a second. Python cannot make many more on one core anyway."""
 _MANY_AN_HOUR: Final = 500 * 3600
 """So many checks hold 25 of the 64 places if they are slow, and leave 60,000 entries in conntrack."""
+_SHORT_TICK_SECONDS: Final = 0.01
+_LONG_TICK_SECONDS: Final = 0.05
 _WAVE_CHECKS: Final = 600
 _WAVE_SECONDS: Final = 0.5
 """By default, the first checks of one wave are spread over this time, and so are their second ones."""
@@ -48,6 +50,8 @@ class Pace(NamedTuple):
     """How a check in C spares what all checks share."""
 
     place_seconds: float
+    tick_seconds: float
+    """The checks of one tick start together. That saves waking up, but a server's program gets them as a bunch."""
     resets: bool
     """Whether it resets a connection that the server has closed. Conntrack then keeps it for 10 s instead of 120 s."""
 
@@ -55,11 +59,11 @@ class Pace(NamedTuple):
 def pace_of(checks_an_hour: int, *, is_confirmed: bool) -> Pace:
     """The pace of a check in C, if so many are due there."""
     if checks_an_hour <= _MANY_AN_HOUR:
-        return Pace(PLACE_SECONDS, resets=False)
+        return Pace(PLACE_SECONDS, _SHORT_TICK_SECONDS, resets=False)
     if not is_confirmed:  # a node's first checks come at a higher rate
-        return Pace(PLACE_SECONDS, resets=True)
+        return Pace(PLACE_SECONDS, _SHORT_TICK_SECONDS, resets=True)
     # C can make far more checks than would get a place. These are spread over their interval already.
-    return Pace(PLACE_SECONDS * _MANY_AN_HOUR / checks_an_hour, resets=True)
+    return Pace(PLACE_SECONDS * _MANY_AN_HOUR / checks_an_hour, _LONG_TICK_SECONDS, resets=True)
 
 
 def first_delays() -> Iterator[float]:
