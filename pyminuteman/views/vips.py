@@ -26,16 +26,19 @@ from pyminuteman.views.selection import Shown, whole
 from pyminuteman.views.since import backend_since
 from pyminuteman.views.vip_state import vip_state
 from pyminuteman.vips.choosing.places import place_inside, possible_places
+from pyminuteman.vips.choosing.standing import Finder, Finding
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Refusal
-from pyminuteman.vips.resolution import NO_LAST_RESORT, Exclusion, Reason, Resolution, override_targets
+from pyminuteman.vips.resolution import Exclusion, Reason, Resolution, override_targets
 from pyminuteman.vips.shown import shown_settings
-from pyminuteman.vips.table.failures import failing, outage
+from pyminuteman.vips.table.failures import explained, failing, outage
 from pyminuteman.vips.table.slow_start import full_weight, kernel_scheduler
 
 _HELD_BACK: Final = "its removal is held back"
+_WHY_WEIGHT_ZERO: Final = "either it is not ready, like a container that does not listen yet, or that weight was configured"
+"""Nodes share only the weight, and not why the source chose it."""
 
 
 class BackendsOfNode(schema.Backends, kw_only=True):
@@ -254,6 +257,13 @@ class _ViewBuilder:
         agent: Record | None = self.nodes.get(backend.agent) if backend.agent else None
         reason = None if exclusion is None else exclusion.reason
         since = backend_since(observation, vip, key, reason, host=agent, drain=drain, weight=None if mark is None else mark[1])
+        own, finding = observation.health_of(vip, key), observation.finding_of(vip, key)
+        detail = ""
+        if reason is Reason.SOURCE:
+            detail = _WHY_WEIGHT_ZERO
+        elif exclusion is not None:
+            is_in_health = own is not None and finding.by is Finder.CHECK and finding.node is None
+            detail = exclusion.detail if is_in_health else explained(exclusion, finding).detail
         return schema.Backend(
             address=key.address,
             port=key.port,
@@ -264,17 +274,15 @@ class _ViewBuilder:
             state="in" if exclusion is None else "held" if exclusion.held else "out",
             reason="" if exclusion is None else str(exclusion.reason),
             cause="" if exclusion is None else exclusion.reason.label,
-            detail=self.detail(exclusion),
-            health=self.health(observation.health_of(vip, key)),
+            detail=detail,
+            health=self.health(own),
             drain=mark_view(drain),
             weight_set=None if mark is None else _set_weight(*mark),
             connections=_connections(connections) if connections and row is not None else None,
             outcomes=_outcomes(outcomes) if outcomes else None,
             since=None if since is None else rfc3339(since.at),
             since_at_least=since is not None and since.at_least,
-            last_check=self.last_check(
-                vip, key, others=kernel.all_fail or (exclusion is not None and exclusion.reason is Reason.UNHEALTHY)
-            ),
+            last_check=self.last_check(own, finding if kernel.all_fail or reason is Reason.UNHEALTHY else Finding()),
             ejections=observation.ejections.get((vip, key), 0),
             retried=observation.retried.get(key, 0),
             slow_start_percent=kernel.slow_starts.get(key),
@@ -287,31 +295,18 @@ class _ViewBuilder:
             container_port=None if backend.container is None else backend.container.port,
         )
 
-    def detail(self, exclusion: Exclusion | None) -> str:
-        if exclusion is None:
-            return ""
-        if exclusion.reason is Reason.SOURCE:  # nodes share only the weight, and not why the source chose it
-            return "either it is not ready, like a container that does not listen yet, or that weight was configured"
-        found = self.observation.verdicts.get((exclusion.vip, exclusion.backend))
-        if found is not None and found.own is None and exclusion.reason is Reason.UNHEALTHY:
-            if exclusion.detail == NO_LAST_RESORT:
-                return "; ".join(filter(None, (found.reason, NO_LAST_RESORT)))
-            return exclusion.detail or found.reason
-        probe = self.observation.probes.get(exclusion.backend) if exclusion.reason is Reason.EJECTED else None
-        return exclusion.detail if probe is None else probe.reason
-
     def host_drain(self, backend: Backend) -> Override | None:
         agent = self.nodes.get(backend.agent) if backend.agent else None
         return None if agent is None else self.observation.node_drains.get(agent.id)
 
-    def last_check(self, vip: VIPKey, backend: BackendKey, *, others: bool) -> schema.LastCheck | None:
-        """This node's last check or, with ``others``, a failure reported by another node."""
-        own = self.observation.health_of(vip, backend)
+    def last_check(self, own: Health | None, finding: Finding) -> schema.LastCheck | None:
+        """This node's last check, or else a failure that another node reports."""
         if own is not None and own.checked_at is not None:
             at = self.observation.moment.text(own.checked_at)
             return schema.LastCheck(not own.reason, own.reason, at, self.names(self.observation.me.id))
-        report = self.observation.failure_of(vip, backend) if others else None
-        return None if report is None else schema.LastCheck(passed=False, reason=report[1], at=None, node=self.names(report[0]))
+        if finding.by is not Finder.CHECK or not finding.words:
+            return None
+        return schema.LastCheck(False, finding.words, None, self.names(finding.node or self.observation.me.id))
 
     def health(self, health: Health | None) -> schema.Health | None:
         if health is None:

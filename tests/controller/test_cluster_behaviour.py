@@ -160,7 +160,7 @@ async def test_a_host_checks_its_own_backend_whoever_claims_it_and_all_nodes_fol
         assert list(default_checks(two.runner)) == [SECOND[1]]
         cluster.refusing.add(2)
         await all_have([one, two], {1: 1, 2: 0})
-        assert (await one.status.observe(statistics=True)).failed_checks[SECOND[1]][0] == two.id
+        assert (await one.status.observe()).finding_of(vip(WEB).key, SECOND[1]).node == two.id
         cluster.refusing.clear()
         await all_have([one, two], {1: 1, 2: 1}, seconds=20)
         two.configure(policy=SourceHealthConfig(check=""))

@@ -20,10 +20,10 @@ from pyminuteman.health.results import Result
 from pyminuteman.ipvs import IPVSTable, Scope, ServiceKey
 from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.vips.choosing.standing import Standing, Trouble
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName, VIPSettings
-from pyminuteman.vips.resolution import Adjustments
 from tests.support.controller.call_counts import calls_of
 from tests.support.controller.lone_controller import HERE, WEB, Node
 
@@ -62,7 +62,7 @@ def test_a_decision_while_a_backend_of_many_vips_fails(evidence):
         results = {SHARED.key: REFUSED} if evidence == "this node's check" else {}
         at_once(node.controller.look([], results, 1.0))
         is_copy = evidence == "copies"  # it is looked at, but does not count while its VIP has a live claimant
-        assert is_copy or (vips[-1].key, SHARED.key) in node.controller.steering.decision.adjustments.troubles
+        assert is_copy or node.controller.steering.decision.trouble((vips[-1].key, SHARED.key))
         return lambda: at_once(node.controller.look([], results, 2.0))
 
     grows_linearly(prepare)
@@ -84,7 +84,7 @@ def test_the_long_failures_of_a_backend_of_many_vips_after_a_restart():
         decision = Decision(
             known=Knowledge(of_vips=verdicts),
             checks=CheckDecision(of_vips=verdicts),
-            adjustments=Adjustments(unhealthy=frozenset(pairs)),
+            standings=dict.fromkeys(pairs, Standing(Trouble.UNHEALTHY, is_unhealthy=True)),
         )
 
         def decide():

@@ -10,7 +10,6 @@ import trio
 import trio.testing
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.checks.verdicts import reasons
 from pyminuteman.controller.claims.sources import PublishOptions, Sources
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.ledger import Ledger
@@ -228,8 +227,8 @@ async def test_only_its_own_host_can_report_a_backend_unhealthy(tmp_path: Path) 
         await two.node.store.put_own("unhealthy/10.0.0.2:8080", b"refused")
         await until_async(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
         assert one.weights()["10.0.0.1:8080"] == 1
-        failed = reasons(one.node.controller.steering.decision.checks, one.node.membership.me.id)
-        assert failed[backends[1].key] == (two.node.membership.me.id, "refused")
+        found = one.node.controller.steering.decision.standing((vip(*backends).key, backends[1].key)).finding
+        assert (found.node, found.words) == (two.node.membership.me.id, "refused")
         times = one.node.change_events.state_times.known()[vip(*backends).key]
         assert times.of(backends[0].key) <= times.of(backends[1].key)
 

@@ -12,7 +12,6 @@ import pytest
 from pyminuteman.addresses import NodeId
 from pyminuteman.cli.backends import backend_lines
 from pyminuteman.controller.events.failure_history import Failures
-from pyminuteman.health.monitor import Health
 from pyminuteman.server.answers import dump_chunks
 from pyminuteman.views.problems import problems
 from pyminuteman.views.vips import backends_view
@@ -23,16 +22,15 @@ from tests.support.controller.probing_host import REFUSED, WEB, Host, key, web
 
 def test_an_ejected_backend_is_a_problem_and_is_listed_with_its_error_and_its_counts() -> None:
     host = Host(web())
-    probes = {key(1): Health(healthy=False, confirmed=True, since=0.0, reason="Connection refused")}
-    seen = replace(observation(), desired=host.state, probes=probes, ejections={(WEB, key(1)): 2}, retried={key(1): 1})
+    seen = replace(observation(), desired=host.state, ejections={(WEB, key(1)): 2}, retried={key(1): 1})
     seen = replace(seen, failures={WEB: {key(1): Failures(2)}})
     assert "ejected" not in {problem.kind for problem in problems(seen)}
     host.fails(REFUSED, 1)
     host.run(1)
-    seen = replace(seen, desired=host.state)
+    seen = replace(seen, desired=host.state, standings=host.states.decision.standings)
     assert any(problem.text.startswith("this host cannot connect to 10.0.0.1:80,") for problem in problems(seen))
     lines = list(backend_lines(msgspec.json.decode(b"".join(dump_chunks(backends_view(seen)))), datetime.now(UTC)))
-    assert lines[1].endswith("to it fail: Connection refused; has failed 2 times; 1 connection got a second chance")
+    assert lines[1].endswith("to it fail: refused; has failed 2 times; 1 connection got a second chance")
 
 
 @pytest.mark.trio

@@ -10,7 +10,8 @@ import pytest
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.probes import schedule
 from pyminuteman.vips.choosing import choice
-from pyminuteman.vips.choosing.choice import Candidate, Trouble
+from pyminuteman.vips.choosing.choice import Candidate
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.resolution import Reach, Resolution
 from pyminuteman.vips.table.slow_start import SlowStarts
 

@@ -31,7 +31,7 @@ from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.mesos import marathon_state
 from pyminuteman.testing.simulation.runner import seed_pool
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.claims import Claim
 from tests.simulation.worlds import daemon
 from tests.simulation.worlds.balancing import run_seed

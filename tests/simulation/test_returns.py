@@ -14,7 +14,7 @@ from pyminuteman.controller.backends.grading import hearing
 from pyminuteman.controller.backends.grading.cuts import Cuts
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from tests.simulation.worlds.cluster import open_cluster
 from tests.simulation.worlds.returns import OF_DAEMONS, OF_MACHINES, Absence, Database, run, run_seed
 from tests.support.virtual_time import on_virtual_clock

@@ -32,6 +32,7 @@ from pyminuteman.views.node import (
 from pyminuteman.views.problems import node_state, problems, source_state
 from pyminuteman.views.traffic import history_view, service_text, statistics_view
 from pyminuteman.views.vips import legacy_vips_view
+from pyminuteman.vips.choosing.standing import Finder, Finding, Standing
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.naming.names import vip_name
@@ -309,7 +310,10 @@ def test_backends_say_why_they_are_out() -> None:
         node_drains={DEAD: MARK},
         weights={(None, ONE): (5, MARK)},
         state_times={WEB: VIPTimes(WALL - 60, {TWO: WALL - 3})},
-        failed_checks={THREE: (DEAD, "of a host that is down"), TWO: (OTHER, "no route")},
+        standings={
+            (WEB, THREE): Standing(finding=Finding(Finder.CHECK, "of a host that is down", DEAD)),
+            (WEB, TWO): Standing(finding=Finding(Finder.CHECK, "no route", OTHER)),
+        },
     )
     found = backends(seen)
     web, named = found["vips"]

@@ -13,7 +13,7 @@ from pyminuteman.ipvs import Destination, Service
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import Persistence, Protocol, ServiceKey
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.naming.allocation import AddressRange
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, Reason, Resolution, resolve

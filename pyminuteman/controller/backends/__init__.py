@@ -4,5 +4,4 @@
 - ``evidence/`` is what has been seen. ``checks/`` and ``probes/`` say what to ask, and ``watchers/`` look between decisions.
 - ``grading/`` gathers the evidence on each backend, and ``rule`` grades it as doubt or proof.
 - ``owners`` and ``reachability`` say which host has an address, and whether that host is heard.
-- ``explanations`` gives the log the words of a failed check.
 """

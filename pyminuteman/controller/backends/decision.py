@@ -5,17 +5,21 @@ Its parts are made in this order: checks, hosts, grades, cuts. Each ``again_at``
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from math import inf
+from typing import Any, Final
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.evidence.probe_records import HostProbes
 from pyminuteman.controller.backends.evidence.shared_results import Pair, VIPVerdict
 from pyminuteman.controller.backends.knowledge import Knowledge
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.ipvs import Protocol
+from pyminuteman.vips.choosing.standing import WELL, Standing, Standings, Trouble
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Adjustments, Reach, Reason
+
+_EJECTIONS: Final = frozenset({Trouble.OVERLOADED, Trouble.SILENT, Trouble.EJECTED})
 
 Fault = tuple[NodeId, str, str]
 """The owner of a rejected entry, its key, and the reason."""
@@ -65,7 +69,6 @@ class CutDecision:
     told: frozenset[Subject] = frozenset()  # those of them that other nodes may be told
     unfounded: frozenset[Subject] = frozenset()  # the failures not believed, during which no witness has answered
     dead: frozenset[BackendKey] = frozenset()  # removed without a drain, because their host is believed to be dead
-    spared: frozenset[Pair] = frozenset()  # these keep their connections, whatever speaks against them
     again_at: float = inf
 
 
@@ -77,10 +80,24 @@ class Decision:
     checks: CheckDecision = field(default_factory=CheckDecision)
     hosts: HostDecision = field(default_factory=HostDecision)
     failing: frozenset[BackendKey] = frozenset()  # the backends that this node's default check proves to be bad
-    ejected: frozenset[Pair] = frozenset()  # the backends against which only this host's probes speak
     cuts: CutDecision = field(default_factory=CutDecision)
-    adjustments: Adjustments = field(default_factory=Adjustments)  # the operator's, with the grade of each backend
+    adjustments: Adjustments = field(default_factory=Adjustments)  # the operator's orders, and the hosts that are gone
+    standings: Standings = field(default_factory=dict)  # one for each backend in trouble
     again_at: float = inf
 
+    def standing(self, pair: Pair) -> Standing:
+        return self.standings.get(pair, WELL)
+
     def trouble(self, pair: Pair) -> Trouble:
-        return self.adjustments.troubles.get(pair, Trouble.NONE)
+        return self.standings.get(pair, WELL).trouble
+
+    def ejected(self) -> list[Pair]:
+        """The backends against which only this host's probes speak."""
+        failing = [(pair, standing) for pair, standing in self.standings.items() if standing.trouble in _EJECTIONS]
+        return [pair for pair, standing in failing if pair[0].protocol is Protocol.TCP and not standing.is_unhealthy]
+
+
+def mark(standings: dict[Pair, Standing], pairs: Iterable[Pair], **fields: Any) -> None:
+    """Set fields in the records of these backends."""
+    for pair in pairs:
+        standings[pair] = standings.get(pair, WELL)._replace(**fields)

@@ -11,7 +11,7 @@ from pyminuteman.controller.backends.evidence.comparison import Lag
 from pyminuteman.controller.backends.evidence.shared_results import Nodes, Pair, Said, VIPVerdict
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.monitor import Health
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Finder, Finding, Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 from pyminuteman.vips.resolution import Adjustments, BackendTarget
 
@@ -58,6 +58,7 @@ class Knowledge:
     path_of: Callable[[Backend], str] = lambda _backend: ""  # that of the HTTP check which this node's sources give a backend
     reports: Mapping[BackendTarget, str | None] = field(default_factory=dict)  # each with the check that could refute it
     of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)  # for these, ``checks`` and ``reports`` do not count
+    reported: Callable[[Pair], Finding] = lambda _pair: Finding(Finder.CHECK)  # what the result that counts says
     own_checks: Mapping[Pair, Health] = field(default_factory=dict)  # this node's results of the checks of single VIPs
     runs_command: Callable[[Pair], bool] = lambda _pair: False  # whether this node's check of a backend is a command
     unadmitted: Mapping[Pair, Trouble] = field(default_factory=dict)  # the backends that wait for their check's first result

@@ -5,7 +5,7 @@
 3. :func:`grade_unchecked` grades a backend whose check has no result yet. That never takes out one that is in use.
 
 What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choosing.choice`. A new kind
-of evidence is a field of :class:`Evidence` and a function that grades it. The worst grade counts.
+of evidence is a field of :class:`Evidence` and a function that grades it. The worst grade counts, and its finding is kept.
 
 A client's failing connection only makes this host probe. How its accepted connections fare is the weakest doubt, and no more.
 """
@@ -13,16 +13,22 @@ A client's failing connection only makes this host probe. How its accepted conne
 from __future__ import annotations
 
 from enum import IntEnum
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.evidence.comparison import Lag
 from pyminuteman.controller.backends.evidence.probe_records import BackendProbes
 from pyminuteman.health.results import Result
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Finder, Finding, Standing, Trouble
 from pyminuteman.vips.resolution import Reach
 
 _OF_LAG: Final = {None: Trouble.NONE, Lag.ON_TRIAL: Trouble.ON_TRIAL, Lag.PASSED_OVER: Trouble.LAGGING}
+_BY_HOST: Final = Finding(Finder.HOST)
+_BY_CLIENTS: Final = Finding(Finder.CLIENTS, "it serves worse than the others")
+_BY_ADMISSION: Final = Finding(Finder.ADMISSION)
+UNADMITTED: Final = {trouble: Standing(trouble, finding=_BY_ADMISSION) for trouble in (Trouble.UNPROVEN, Trouble.UNCHECKED)}
+"""The records of backends that only wait for their first result. A first load has thousands of them."""
 
 
 class Gossip(IntEnum):
@@ -62,6 +68,7 @@ class Evidence(NamedTuple):
         is_unlike_siblings: Whether it is routed and has never answered at its own address, although a sibling does.
         is_interchangeable: Whether its clients would be served as well by any other backend of the VIP.
         check: The verdict of the VIP's own check if ``has_own_check``, and otherwise that of this node's default check.
+        of_check: What the check that counts says against it, on whichever node.
         default_failure: How it fails this node's default check, if that is proof.
         is_timing_out: Whether that check times out, and probes have yet to confirm it.
         is_reported: Whether another node reports that it fails its default check.
@@ -84,6 +91,7 @@ class Evidence(NamedTuple):
     is_interchangeable: bool = True
     check: Verdict = Verdict.UNKNOWN
     has_own_check: bool = False
+    of_check: Finding = Finding(Finder.CHECK)
     default_failure: Result | None = None
     is_timing_out: bool = False
     is_reported: bool = False
@@ -100,29 +108,39 @@ class Evidence(NamedTuple):
     was_unhealthy: bool = False
 
 
-class Grade(NamedTuple):
-    """The worst that speaks against a backend, and whether it is proved to fail its health check."""
-
-    trouble: Trouble
-    is_unhealthy: bool
-    is_excused: bool = False
-    """Whether it keeps its clients, even if its host is suspected."""
-
-
-def grade(evidence: Evidence) -> Grade:
+def grade(evidence: Evidence) -> Standing:
     """Grade a backend."""
     of_checks, of_probes = _of_checks(evidence), _of_probes(evidence)
     is_unhealthy = of_checks.is_proof or of_probes is Trouble.UNHEALTHY
     if of_checks is Trouble.ACCUSED and of_probes is Trouble.SILENT:
         of_probes = Trouble.NONE  # it is the same silence, and the check is the better explanation
-    trouble = max(of_checks, of_probes, _of_host(evidence), _OF_LAG[evidence.lag], evidence.admission)
+    probed = finding_of(evidence.probes)
+    found = [
+        (of_checks, evidence.of_check),
+        (of_probes, probed),
+        (_of_host(evidence), _BY_HOST),
+        (_OF_LAG[evidence.lag], _BY_CLIENTS),
+        (evidence.admission, _BY_ADMISSION),
+    ]
     if evidence.is_unlike_siblings:
         # It may be stopped, or listen on the VIP alone. As a mere doubt, it is used again as soon as its siblings fail.
-        trouble = max(trouble, Trouble.NEVER_ANSWERED)
+        found.append((Trouble.NEVER_ANSWERED, probed if probed.words else evidence.of_check))
+    trouble, finding = max(found, key=itemgetter(0))
+    if of_checks.is_proof:
+        finding = evidence.of_check  # the operator's check explains more than a probe
+    elif not trouble:
+        finding = Finding()
     if not _moves_clients(trouble, evidence):
         has_hiccups = evidence.probes is not None and evidence.probes.hiccups > 0  # they still show that the VIP is overloaded
-        return Grade(Trouble.STRAINED if has_hiccups else Trouble.NONE, is_unhealthy=False, is_excused=True)
-    return Grade(trouble, is_unhealthy)
+        return Standing(Trouble.STRAINED if has_hiccups else Trouble.NONE, is_excused=True, finding=finding)
+    return Standing(trouble, is_unhealthy, finding=finding)
+
+
+def finding_of(probes: BackendProbes | None) -> Finding:
+    """What this host's last probe of a backend has found."""
+    if probes is None or not probes.fails:
+        return Finding(Finder.PROBE)
+    return Finding(Finder.PROBE, probes.reason, is_refusal=probes.result is Result.REFUSED)
 
 
 def _moves_clients(trouble: Trouble, evidence: Evidence) -> bool:

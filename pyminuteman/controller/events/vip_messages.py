@@ -10,23 +10,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from pyminuteman._util.strings import counted, duration_text
 from pyminuteman.controller.event_log import Describe
 from pyminuteman.controller.events.edits import Edits
 from pyminuteman.controller.events.failure_history import FailureHistory
+from pyminuteman.vips.choosing.standing import Finding
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Exclusion, FailedOpen, Reason, Resolution
 from pyminuteman.vips.shown import with_title
 from pyminuteman.vips.table.desired import DesiredState
-from pyminuteman.vips.table.failures import count_working, failing, is_failure
+from pyminuteman.vips.table.failures import count_working, explained, failing, is_failure, words_for
 from pyminuteman.vips.table.sorted_map import differing
 
-Why = Callable[[VIPKey, BackendKey, Reason], str]
-"""Returns the words of the check or probe that has found a failure; empty if there are none."""
+Why = Callable[[VIPKey, BackendKey], Finding]
 
 _EMPTY: dict[BackendKey, Exclusion] = {}
 _NAMED_MAX: Final = 3
@@ -118,7 +117,7 @@ class VIPReports:
     """Follows the desired state. ``claims_on`` returns the present claims on a VIP."""
 
     def __init__(
-        self, claims_on: Callable[[VIPKey], Sequence[Claim]] = lambda _vip: (), why: Why = lambda _vip, _backend, _reason: ""
+        self, claims_on: Callable[[VIPKey], Sequence[Claim]] = lambda _vip: (), why: Why = lambda _vip, _backend: Finding()
     ) -> None:
         self.history = FailureHistory()
         self._edits = Edits(claims_on)
@@ -154,7 +153,7 @@ class VIPReports:
         for failed in new.failed_open:
             if (failed.service, failed.reason) not in known:
                 causes = list((begun or failing(new)).items())[:_NAMED_MAX]
-                words = [(backend, self._why(failed.vip, backend, reason)) for backend, reason in causes]
+                words = [(backend, words_for(reason, self._why(failed.vip, backend))) for backend, reason in causes]
                 level = logging.INFO if known else logging.WARNING
                 yield Report("failed_open", failed.vip, _AllFail(failed, new.vip.settings.title, words).describe, level)
 
@@ -175,9 +174,8 @@ class VIPReports:
             is_warning = backend in begun and not awaits_primary
             if has_worked and not working:  # even a stop is news if it is that of the last backend
                 is_warning |= exclusion.has_other_role or exclusion.reason in _FROM_THE_SOURCE
-            words = self._why(vip.key, backend, exclusion.reason)
-            explained = replace(exclusion, detail="; ".join(filter(None, (words, exclusion.detail)))) if words else exclusion
-            change = BackendChange(vip.key, backend, explained, vip.settings.title, working)
+            told = explained(exclusion, self._why(vip.key, backend))
+            change = BackendChange(vip.key, backend, told, vip.settings.title, working)
             yield Report("backend_out", vip.key, change.describe, logging.WARNING if is_warning else logging.INFO, change)
 
     def _put_back(

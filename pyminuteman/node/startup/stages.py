@@ -16,7 +16,6 @@ import trio
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.backends.explanations import refusing
 from pyminuteman.controller.backends.watchers.prober import OWN_ROUTES, Prober
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.connection_watch import ConnectionWatch
@@ -237,7 +236,7 @@ def make_interfaces(request: Request, host: Host, loop: Loop) -> Interfaces:
     configurator = Configurator(config, runner, runner.parts.builder.set_policy, request.readers)
     states = runner.prober.states
     connections = ConnectionWatch(
-        host.connection_reader, round_trips=runner.round_trips, refusing=partial(refusing, states), own=states.own_connections
+        host.connection_reader, round_trips=runner.round_trips, refusing=states.refusing, own=states.own_connections
     )
     notices = Notices(runner.membership, configurator, host.journal)
     common = CommonSettings(runner.membership, config)

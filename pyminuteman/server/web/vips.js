@@ -96,7 +96,7 @@ const reason = (backend) => {
   if (backend.detail !== backend.agent) parts.push(backend.detail); // the node is named beside it
   if (backend.drain) parts.push(`drained by ${signed(backend.drain)}`);
   if (backend.weight_set) parts.push(`weight ${backend.weight_set.weight} set by ${signed(backend.weight_set)}`);
-  if (backend.last_check && !parts.includes(backend.last_check.reason)) parts.push(backend.last_check.reason);
+  if (backend.last_check && !parts.join().includes(backend.last_check.reason)) parts.push(backend.last_check.reason);
   return parts.filter(Boolean).join("; ");
 };
 

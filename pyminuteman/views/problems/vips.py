@@ -14,13 +14,14 @@ from pyminuteman.ipvs import ForwardingMethod
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.problems.wording import LISTED_MAX, Found, forget_command, rest
 from pyminuteman.views.vip_state import is_failure, vip_state
+from pyminuteman.vips.choosing.standing import Finder
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Refusal, RefusalReason
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 from pyminuteman.vips.shown import with_title
-from pyminuteman.vips.table.failures import count_working
+from pyminuteman.vips.table.failures import count_working, explained
 from pyminuteman.vips.table.slow_start import kernel_scheduler
 from pyminuteman.vips.table.state_times import VIPTimes
 
@@ -118,8 +119,8 @@ def failed_open(observation: Observation) -> Found:
     for service in services[:LISTED_MAX]:
         vip = observation.desired.resolutions[service.vip].vip
         backends = vip.backends if service.reason is Reason.UNHEALTHY else ()
-        checks = (observation.health_of(service.vip, backend.key) for backend in backends)
-        why = next((health.reason for health in checks if health is not None and health.reason), "")
+        findings = (observation.finding_of(service.vip, backend.key) for backend in backends)
+        why = next((finding.words for finding in findings if finding.by is Finder.CHECK and finding.words), "")
         if service.reason is Reason.UNHEALTHY:  # connections may well work, and trace sends no request
             advice = "Repair the backends or correct the check; 'minuteman backends' shows each result"
         else:
@@ -163,7 +164,7 @@ def of_backends(observation: Observation) -> Found:
         if failing:
             times = observation.state_times.get(key, _UNKNOWN_TIMES)
             newest = max(failing, key=lambda exclusion: times.of(exclusion.backend))
-            yield "backends", f"{text}. {newest.backend}: {_why(observation, newest)}. See 'minuteman backends --out'"
+            yield "backends", f"{text}. {newest.backend}: {_described(observation, newest)}. See 'minuteman backends --out'"
         else:
             yield "backends", f"{text}. Start or repair an instance, or remove the VIP"
     yield from rest("backends", len(troubled), "VIPs lack backends; see 'minuteman backends --out'")
@@ -189,18 +190,9 @@ def _late_checks(observation: Observation) -> Found:
     yield "check", f"the health checks of {counted(late, 'backend')} run late, so failures are noticed late. {cause}"
 
 
-def _why(observation: Observation, exclusion: Exclusion) -> str:
-    """The reason, with the error of the check or probe if this node knows it."""
-    detail = exclusion.detail
-    if exclusion.reason is Reason.UNHEALTHY:
-        own, reported = (
-            observation.health_of(exclusion.vip, exclusion.backend),
-            observation.failure_of(exclusion.vip, exclusion.backend),
-        )
-        detail = own.reason if own is not None and own.reason else detail if reported is None else reported[1]
-    elif exclusion.reason is Reason.EJECTED and exclusion.backend in observation.probes:
-        detail = observation.probes[exclusion.backend].reason
-    elif exclusion.reason is Reason.LEFT and (host := observation.nodes_by_address().get(detail)) is not None:
+def _described(observation: Observation, exclusion: Exclusion) -> str:
+    detail = explained(exclusion, observation.finding_of(exclusion.vip, exclusion.backend)).detail
+    if exclusion.reason is Reason.LEFT and (host := observation.nodes_by_address().get(detail)) is not None:
         detail = f"to use its servers again, type: {forget_command(observation.names()(host.id))}"
     return f"{exclusion.reason} ({detail})" if detail else str(exclusion.reason)
 
@@ -256,7 +248,7 @@ def _has_two_nodes(vip: VIP, nodes: Mapping[str, Record]) -> bool:
 
 def _ejections(observation: Observation) -> Found:
     """The backends that only this host's connections show to be bad, so that no check will point anybody to them."""
-    if all(probe.healthy for probe in observation.probes.values()):
+    if not observation.standings:
         return
     if ejected := sorted(
         {exclusion.backend for exclusion in observation.desired.exclusions if exclusion.reason is Reason.EJECTED}

@@ -13,60 +13,16 @@ usable backend.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from enum import IntEnum, auto
 from typing import Final, NamedTuple
 
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.choosing.former_addresses import is_former_address, ordinary_names
+from pyminuteman.vips.choosing.standing import WELL, Standing, Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPSettings
 
 _EVEN_SCHEDULERS: Final = frozenset({"rr", "wrr", "lc", "wlc", "sed", "nq", "twos"})
 """The others hash, or prefer one backend."""
-
-
-class Trouble(IntEnum):
-    """What speaks against a backend, from least to worst."""
-
-    NONE = 0
-
-    # Doubts
-    ON_TRIAL = auto()
-    """It was lagging, and may have one connection."""
-    LAGGING = auto()
-    """It serves this host's clients worse than its siblings do."""
-    STRAINED = auto()
-    """It answers, but has missed probes lately, as a server does whose queue is full."""
-    FLAPPING = auto()
-    """It answers again after repeated failures, but not yet for long enough."""
-    OVERLOADED = auto()
-    """It is strained, and silent at the moment."""
-    SUSPECTED = auto()
-    """Its host is not heard."""
-    ACCUSED = auto()
-    """A check has failed in a way that may be wrong, and this host's probes have yet to confirm it."""
-    SILENT = auto()
-    """It does not answer this host's probes."""
-    NEVER_ANSWERED = auto()
-    """It is routed, and has never answered at its own address, although a sibling does. It may listen on the VIP alone."""
-
-    # Not admitted. These backends take no connections yet, so nothing that works is changed by keeping them out.
-    UNPROVEN = auto()
-    """It was out when this node started or its host returned, and has not proved itself since."""
-    UNCHECKED = auto()
-    """It is new, and has not passed its health check yet."""
-
-    # Proofs. A backend that answers wrongly may still serve some requests, so it comes first.
-    UNHEALTHY = auto()
-    """It fails its health check."""
-    EJECTED = auto()
-    """It refuses connections, or has been silent for too long."""
-    DOWN = auto()
-    """Its host is dead, or has left."""
-
-    @property
-    def is_proof(self) -> bool:
-        return self >= Trouble.UNHEALTHY
 
 
 class Candidate(NamedTuple):
@@ -77,7 +33,6 @@ class Candidate(NamedTuple):
         of_host: The trouble of its host: NONE, SUSPECTED or DOWN.
         of_server: Its own trouble.
         trouble: The worse of those two.
-        has_long_failed: Whether it has long failed its check while another passed, so that the check is not wrong about it.
     """
 
     backend: Backend
@@ -85,7 +40,7 @@ class Candidate(NamedTuple):
     of_host: Trouble = Trouble.NONE
     of_server: Trouble = Trouble.NONE
     trouble: Trouble = Trouble.NONE
-    has_long_failed: bool = False
+    standing: Standing = WELL
 
 
 class Choice(NamedTuple):
@@ -99,6 +54,11 @@ class Choice(NamedTuple):
 def are_interchangeable(settings: VIPSettings) -> bool:
     """Whether all backends of a VIP get the same kinds of client, and no client belongs to one."""
     return settings.scheduler in _EVEN_SCHEDULERS and settings.persistence is None
+
+
+def is_no_last_resort(backend: Backend, standing: Standing) -> bool:
+    """Whether it stays out when all backends fail. A backup never does, because a sorry server often fails the check."""
+    return standing.has_long_failed and not backend.backup
 
 
 def choose(candidates: Sequence[Candidate], vip: VIP, is_near: Callable[[Backend], bool] | None) -> Choice:
@@ -204,7 +164,7 @@ def _nearest(used: Sequence[Candidate], candidates: Sequence[Candidate], is_near
 
 def _last_resort(wanted: Sequence[Candidate]) -> Choice:
     """All backends are proved bad. The proof may be wrong, so the VIP *fails open*: it uses those most likely to work."""
-    wanted = [candidate for candidate in wanted if not candidate.has_long_failed]
+    wanted = [candidate for candidate in wanted if not is_no_last_resort(candidate.backend, candidate.standing)]
     if not wanted:
         return Choice(())
 

@@ -31,6 +31,7 @@ from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.choosing.places import place_inside
 from pyminuteman.vips.choosing.source_health import FailureOrder, order_after, order_at_start
+from pyminuteman.vips.choosing.standing import WELL, Standings
 from pyminuteman.vips.claims import Claim, Conflict, join, with_latest_places
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.resolution import (
@@ -61,7 +62,7 @@ class _Use(NamedTuple):
 
     listed: frozenset[BackendKey]
     in_use: frozenset[BackendKey]
-    held: frozenset[BackendKey]
+    at_weight_zero: frozenset[BackendKey]
 
 
 class DesiredTable:
@@ -90,6 +91,7 @@ class DesiredTable:
         self._are_ports_cut = False
         self._book = AddressBook() if book is None else book
         self._adjustments = Adjustments()
+        self._standings: Standings = {}
         self._vips: dict[VIPKey, VIP] = {}
         self._claims: dict[VIPKey, tuple[Claim, ...]] = {}
         self._to_hold: Mapping[VIPKey, VIP] = {}
@@ -124,8 +126,9 @@ class DesiredTable:
         self._removed: tuple[frozenset[BackendKey], frozenset[BackendKey]] = frozenset(), frozenset()
         self._stopped: dict[VIPKey, frozenset[BackendKey]] = {}
         """The halted backends that had a weight until they left, for as long as their VIP has no sound backend."""
-        named = self._named
-        self._state = DesiredState(AllServices(self._resolutions), self._resolutions, named.records, (), named.unaddressed)
+        self._state = DesiredState(
+            AllServices(self._resolutions), self._resolutions, self._named.records, (), self._named.unaddressed
+        )
         self._composed_conflicts = self._conflicts
         self.resolved = 0
 
@@ -202,14 +205,18 @@ class DesiredTable:
         """Whether an operator or a source gives a backend of this VIP weight 0."""
         return not self._adjustments.weigh(key, self.backend(key, backend))[0]
 
-    def adjust(self, adjustments: Adjustments) -> None:
+    def adjust(self, adjustments: Adjustments, standings: Standings | None = None) -> None:
+        """Set :attr:`Conditions.adjustments` and :attr:`Conditions.standings`."""
+        if standings is None:
+            standings = {
+                (vip, key): adjustments.standing(vip, key) for key in adjustments.failing() for vip in self.vips_with(key)
+            }
+        earlier, self._standings = self._standings, standings
         before, self._adjustments = self._adjustments, adjustments
-        targets: set[BackendTarget] = set(before.unhealthy ^ adjustments.unhealthy) | (before.drained ^ adjustments.drained)
-        targets |= (before.ejected ^ adjustments.ejected) | (before.waiting ^ adjustments.waiting)
-        targets |= (before.other_roles ^ adjustments.other_roles) | (before.cut ^ adjustments.cut)
-        targets |= (before.excused ^ adjustments.excused) | (before.spared ^ adjustments.spared)
-        targets |= before.long_failing ^ adjustments.long_failing
-        targets |= {target for target, _ in before.troubles.items() ^ adjustments.troubles.items()}
+        targets: set[BackendTarget] = set(before.drained ^ adjustments.drained) | (before.cut ^ adjustments.cut)
+        for pair, _ in earlier.items() ^ standings.items():
+            if not earlier.get(pair, WELL).has_effect_of(standings.get(pair, WELL)):
+                targets.add(pair)
         targets |= {target for target, _ in before.weights.items() ^ adjustments.weights.items()}
         targets |= {(None, backend) for backend, _ in before.silent.items() ^ adjustments.silent.items()}
         for vip, backend in targets:
@@ -323,7 +330,7 @@ class DesiredTable:
     def has_row(self, key: VIPKey, backend: BackendKey) -> bool:
         """Whether a backend was in the table after the last refresh, with or without a weight."""
         use = self._last_use(key)
-        return backend in use.in_use or backend in use.held
+        return backend in use.in_use or backend in use.at_weight_zero
 
     def was_resolved(self, key: VIPKey, backend: BackendKey) -> bool:
         """Whether the VIP had this backend at the last refresh, in use or not."""
@@ -350,8 +357,8 @@ class DesiredTable:
         if use is None:
             listed = frozenset(backend.key for backend in resolution.vip.backends)
             in_use = listed.difference(exclusion.backend for exclusion in resolution.exclusions)
-            held = frozenset(exclusion.backend for exclusion in resolution.exclusions if exclusion.held)
-            use = self._uses[key] = _Use(listed, in_use, held)
+            at_weight_zero = frozenset(exclusion.backend for exclusion in resolution.exclusions if exclusion.held)
+            use = self._uses[key] = _Use(listed, in_use, at_weight_zero)
         return use
 
     def backend_addresses(self) -> set[str]:
@@ -470,6 +477,7 @@ class DesiredTable:
             self._failure_orders,
             self._lacked_docker_proxy,
             cache(partial(self._named.empty_families, vips=self._vips, own_addresses=self.own_addresses)),
+            self._standings,
         )
 
     def _note_failures(self, before: VIP, vip: VIP) -> None:

@@ -6,9 +6,11 @@ no other. A backend that is drained, stands by or waits for its first check neit
 
 from __future__ import annotations
 
+from dataclasses import replace
 from enum import StrEnum
 from typing import Final
 
+from pyminuteman.vips.choosing.standing import Finding
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 
@@ -27,6 +29,8 @@ _INTENDED: Final = frozenset(
     }
 )
 """Reasons for exclusion that are not failures. Names without an address are reported among the node's problems."""
+_FOUND: Final = frozenset({Reason.UNHEALTHY, Reason.EJECTED, Reason.NEVER_ANSWERED})
+"""The reasons that a check or a probe has words for. A drain, say, is not explained by a check that fails as well."""
 
 
 class Outage(StrEnum):
@@ -43,6 +47,17 @@ class Outage(StrEnum):
 def is_failure(exclusion: Exclusion) -> bool:
     """Whether a backend is out although it should take connections."""
     return not _is_intended(exclusion) and not exclusion.has_other_role
+
+
+def words_for(reason: Reason, finding: Finding) -> str:
+    """What a backend's finding adds to a reason; empty if nothing."""
+    return finding.words if reason in _FOUND else ""
+
+
+def explained(exclusion: Exclusion, finding: Finding) -> Exclusion:
+    """An exclusion whose detail begins with those words."""
+    words = words_for(exclusion.reason, finding)
+    return replace(exclusion, detail="; ".join(filter(None, (words, exclusion.detail)))) if words else exclusion
 
 
 def _is_intended(exclusion: Exclusion) -> bool:

@@ -18,7 +18,7 @@ from pyminuteman.controller.backends.rule import (
     is_about_the_backend,
     is_proof_by_itself,
 )
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.resolution import Reach
 from tests.support.controller.probing_host import FAILED, REFUSED, SILENT, key
 

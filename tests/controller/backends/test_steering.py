@@ -241,7 +241,7 @@ def test_a_decision_has_no_effect_until_it_is_adopted_and_leaves_the_previous_on
     results = {key: FAILS if number_of(target.check) == 1 else PASSES for key, target in steering.checks().items()}
 
     decision = at_once(steering.deciding(previous, results, ClusterNews(), LocalNews(), host.now))
-    assert decision.adjustments.unhealthy == {(WEB, key(1))}
+    assert {pair for pair, standing in decision.standings.items() if standing.is_unhealthy} == {(WEB, key(1))}
     assert (repr(steering.decision), steering.outline()) == shown
     assert not list(host.table.refresh(lambda _host: Reach.UP).exclusions)
 

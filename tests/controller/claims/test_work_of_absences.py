@@ -157,7 +157,7 @@ def test_a_change_searches_no_other_vip_whose_clients_have_met_a_dead_host():
     long_after_deaths(cluster, [95], have_leases_ended=False)
     states.usable = states._grader._draft.usable = lambda vip, _family: pytest.fail(f"it has searched {vip.key}")
     cost_of_an_addition(cluster)
-    assert len(states.decision.ejected) == len(VIPS)
+    assert len(states.decision.ejected()) == len(VIPS)
 
 
 def test_a_backend_that_has_died_with_its_host_returns_with_it():
@@ -247,7 +247,8 @@ def hosts_of(cluster: Cluster):
     hosts = cluster.node.controller.states.decision.hosts
     probed = {address: (probes.daemon, probes.backends, probes.verdict) for address, probes in hosts.probed.items()}
     cuts = cluster.node.controller.states.decision.cuts
-    believed = cuts.dead, cuts.spared, cuts.believed, cuts.told, cuts.again_at
+    uncut = {pair for pair, standing in cluster.node.controller.states.decision.standings.items() if standing.keeps_connections}
+    believed = cuts.dead, uncut, cuts.believed, cuts.told, cuts.again_at
     return hosts.reach, hosts.silent, hosts.away, hosts.returned, set(hosts.graded), hosts.dead, probed, believed
 
 

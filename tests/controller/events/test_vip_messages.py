@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.controller.events.vip_messages import BackendChange, VIPReports
+from pyminuteman.vips.choosing.standing import Finder, Finding
 from pyminuteman.vips.table.desired import DesiredState
 from tests.support.controller.probing_host import REFUSED, WEB, Host, key, web
 from tests.support.controller.vip_events import vip_events
@@ -48,7 +49,7 @@ def test_a_deferred_change_of_a_backend_has_no_event() -> None:
 
 @pytest.mark.parametrize("words", ["refused", "{}: refused"])
 def test_the_event_of_a_vip_that_fails_open_names_each_backend_once(words: str) -> None:
-    reports = VIPReports(why=lambda _vip, backend, _reason: words.format(backend))
+    reports = VIPReports(why=lambda _vip, backend: Finding(Finder.PROBE, words.format(backend)))
     (report,) = reports.follow(*before_and_after_refusals(1, 2), 0.0, str)
     text, data = report.describe()
     assert (report.kind, data["title"]) == ("failed_open", "shop")

@@ -16,6 +16,7 @@ from pyminuteman.ipvs import ForwardingMethod
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceProblem, SourceState, SourceStatus
 from pyminuteman.views.problems import problems
+from pyminuteman.vips.choosing.standing import Finder, Finding, Standing
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPSettings
 from pyminuteman.vips.resolution import Reach
@@ -116,7 +117,7 @@ def test_the_kept_claims_of_a_dead_node_are_one_problem() -> None:
 def test_a_check_of_the_vip_that_another_node_makes_hides_the_default_check(reason: str) -> None:
     """The default check of this backend says "refused", which does not count behind a VIP with a check of its own."""
     seen = replace(observation(), verdicts={(WEB, TWO): VIPVerdict(Verdict.BAD, reason, OTHER)})
-    assert seen.failure_of(WEB, TWO) == ((OTHER, reason) if reason else None)
+    seen = replace(seen, standings={(WEB, TWO): Standing(finding=Finding(Finder.CHECK, reason, OTHER))})
     (row,) = [row for vip in backends(seen)["vips"] for row in vip["backends"] if row["cause"] == "unhealthy"]
     assert row["detail"] == reason
 

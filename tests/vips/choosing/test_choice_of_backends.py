@@ -9,7 +9,7 @@ import pytest
 
 from pyminuteman.controller.kernel.held_back import known_out
 from pyminuteman.ipvs import Destination
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Reach, Reason

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, Reason, resolve
 
@@ -28,7 +28,7 @@ def some_adjustments(dice):
         return dice.choice([None, WEB.key]), key()
 
     samples = {name: frozenset({target()}) for name in ("unhealthy", "drained", "ejected", "waiting", "other_roles")}
-    samples |= {name: frozenset({(WEB.key, key())}) for name in ("excused", "spared", "long_failing")}
+    samples |= {name: frozenset({(WEB.key, key())}) for name in ("excused", "spared")}
     samples |= {
         "drained_agents": frozenset({dice.choice([*HOSTS, "10.0.0.2"])}),
         "weights": {target(): dice.randrange(3)},

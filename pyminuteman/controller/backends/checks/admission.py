@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.evidence.shared_results import Pair
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.model import VIP, BackendKey, VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
 

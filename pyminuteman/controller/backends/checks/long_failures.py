@@ -38,7 +38,7 @@ from pyminuteman.controller.backends.evidence.shared_results import (
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.check_document import plain_check
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
@@ -163,8 +163,7 @@ class LongFailures:
         """The backends that fail a check, without the many that a dead host's default checks only find closed."""
         known = decision.known
         failing = {(vip, key) for (vip, key), name in known.reports.items() if vip is not None and name != ""}
-        for vip, key in decision.adjustments.unhealthy:
-            assert vip is not None, "grades are by VIP"
+        for vip, key in (pair for pair, standing in decision.standings.items() if standing.is_unhealthy):
             if (vip, key) in known.of_vips or (key in known.checks and not known.only_connects(key)):
                 failing.add((vip, key))
         return failing

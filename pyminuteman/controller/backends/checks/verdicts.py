@@ -60,6 +60,7 @@ from pyminuteman.controller.backends.evidence.shared_results import (
 )
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
+from pyminuteman.vips.choosing.standing import Finder, Finding
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
 from pyminuteman.vips.table.desired import DesiredTable
@@ -303,15 +304,11 @@ def reports(checks: CheckDecision) -> dict[BackendTarget, str | None]:
     return {pair: None if name is None else name[1] or "" for pair, name in named.items()}
 
 
-def reasons(checks: CheckDecision, me: NodeId) -> dict[BackendKey, tuple[NodeId, str]]:
-    """A node on which the default check of a backend fails, and its reason."""
-    return {key: (found.node or me, _NAMED.sub("", found.reason)) for (_, key), found in checks.failures.items()}
-
-
-def reason_of(checks: CheckDecision, pair: Pair) -> str:
-    """Why the check that counts for a backend of one VIP fails, on whichever node; empty if that is not known."""
-    found = checks.of_vips.get(pair) or checks.failures.get(pair)
-    return "" if found is None else _NAMED.sub("", found.reason)
+def finding_of(checks: CheckDecision, pair: Pair) -> Finding:
+    """Why the check that counts for a backend of one VIP fails, and on which node."""
+    found = checks.of_vips.get(pair) or checks.failures.get(pair, NO_VERDICT)
+    words = _NAMED.sub("", found.reason)
+    return Finding(Finder.CHECK, words, found.node, is_refusal="refused" in words.lower())  # an entry has only the words
 
 
 def fitting(results: dict[str, bytes], room: int) -> tuple[Mapping[str, bytes], int]:

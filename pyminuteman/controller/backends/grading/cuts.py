@@ -1,4 +1,4 @@
-"""Finds the failures that would cost open connections, and the backends to spare while they are not believed. Pure.
+"""Finds the failures that would cost open connections, and the backends that keep them while those are not believed. Pure.
 
 :mod:`~pyminuteman.controller.backends.grading.hearing` decides what is believed. Connections are at stake in three cases:
 
@@ -12,14 +12,13 @@ last did.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.decision import CutDecision, HostDecision, Subject
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.grading.hearing import Failure, Hearing
-from pyminuteman.controller.backends.grading.suspects import Grades
 from pyminuteman.controller.backends.knowledge import Knowledge
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.probes.witnesses import Witnesses
@@ -27,15 +26,16 @@ from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result, is_answer
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Standing, Standings, Trouble
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
 
 
 class Cuts:
-    """Decides on the cuts of one table."""
+    """Decides on the cuts of one table. By the last decision, the backends in ``uncut`` keep their connections."""
 
     def __init__(self, table: DesiredTable, probes: Probes, witnesses: Witnesses) -> None:
+        self.uncut: Collection[Pair] = ()
         self._hearing = Hearing(witnesses)
         self._table = table
         self._probes = probes
@@ -46,10 +46,14 @@ class Cuts:
         self._cached_for: object = None
         """The probed hosts of the last decision, if it had no failure in doubt. Each decision on hosts makes a new object."""
 
-    def decide(self, known: Knowledge, hosts: HostDecision, grades: Grades, previous: CutDecision, now: float) -> CutDecision:
-        self._note_standbys(known, grades.troubles)
-        removed = [pair for pair, trouble in grades.troubles.items() if self._is_removed(pair, trouble, grades.unhealthy)]
-        shared = {pair for pair in grades.unhealthy if _fails_own_check(pair, known, grades)}
+    def decide(
+        self, known: Knowledge, hosts: HostDecision, grades: Standings, previous: CutDecision, now: float
+    ) -> CutDecision:
+        grades = {pair: standing for pair, standing in grades.items() if standing.trouble}
+        self._note_standbys(known, grades)
+        removed = [pair for pair, standing in grades.items() if self._is_removed(pair[0], standing)]
+        # This node shares the failures of its own checks, so other hosts may cut these backends' connections.
+        shared = {pair for pair, standing in grades.items() if standing.is_unhealthy and pair in known.own_checks}
         concerns_only_hosts = not removed and not shared
         if concerns_only_hosts and hosts.probed is self._cached_for:
             return previous  # hundreds of dead hosts must not slow every decision down
@@ -62,19 +66,19 @@ class Cuts:
             if pair in replaced:
                 failures[pair] = Failure(pair[1].address, is_certain=True)  # its clients must move to its successor
             else:
-                failures[pair] = self._of_backend(pair, known, grades.troubles[pair])
+                failures[pair] = self._of_backend(pair, known, grades[pair].trouble)
 
-        cuts = self._hearing.review(failures, known, grades.troubles, previous, now)
+        cuts = self._hearing.review(failures, known, grades, previous, now)
         self._note_told(shared, known, cuts)
         unsure = [pair for pair in removed if pair not in cuts.believed]
-        return self._spare(cuts, hosts, unsure)
+        return self._with_dead(cuts, hosts, unsure)
 
-    def _is_removed(self, pair: Pair, trouble: Trouble, unhealthy: Container[Pair]) -> bool:
+    def _is_removed(self, key: VIPKey, standing: Standing) -> bool:
         """Whether :mod:`pyminuteman.vips.resolution` removes a backend, instead of giving it weight 0."""
-        if trouble < Trouble.UNPROVEN:
+        if standing.trouble < Trouble.UNPROVEN:
             return False  # a doubt cuts no connection
-        vip = self._table.vips[pair[0]]
-        if vip.settings.cut_connections and pair in unhealthy:
+        vip = self._table.vips[key]
+        if vip.settings.cut_connections and standing.is_unhealthy:
             return True  # the VIP asks for that
         if vip.key.protocol is Protocol.SCTP:
             return True  # weight 0 would not move its flows
@@ -160,16 +164,16 @@ class Cuts:
             return True
         return health.failure is Result.FAILED and not known.runs_command(pair)
 
-    def _spare(self, cuts: CutDecision, hosts: HostDecision, unsure: Collection[Pair]) -> CutDecision:
+    def _with_dead(self, cuts: CutDecision, hosts: HostDecision, unsure: Collection[Pair]) -> CutDecision:
         dead: set[BackendKey] = set()
-        spared = set(unsure)
+        uncut = set(unsure)
         for address, keys in hosts.dead.items():
             if address in cuts.believed:
                 dead.update(keys)
             else:
-                spared.update(self._pairs_of(keys))
-        alive = (pair for pair in spared if pair[1] not in dead)
-        return replace(cuts, dead=frozenset(dead), spared=frozenset(filter(self._may_have_connections, alive)))
+                uncut.update(self._pairs_of(keys))
+        self.uncut = [pair for pair in uncut if pair[1] not in dead and self._may_have_connections(pair)]
+        return replace(cuts, dead=frozenset(dead))
 
     def _pairs_of(self, keys: Iterable[BackendKey]) -> list[Pair]:
         return [(vip, key) for key in keys for vip in self._table.vips_with(key)]
@@ -178,13 +182,6 @@ class Cuts:
         if pair[0].protocol is Protocol.UDP:
             return False  # its flows are not cut, but go on with another backend
         return self._table.has_row(*pair)
-
-
-def _fails_own_check(unhealthy: Pair, known: Knowledge, grades: Grades) -> bool:
-    """Whether this node would share an unhealthy backend's failure, so that other hosts may cut its connections."""
-    if unhealthy not in known.own_checks:
-        return False  # another node makes its check, or it has only the default one
-    return unhealthy in grades.troubles
 
 
 def _is_replaced(health: Health, promotions: Iterable[float]) -> bool:

@@ -10,9 +10,9 @@ A backend with weight 0 counts as drained here. Its host must be silent like any
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from math import inf
-from typing import Final, cast
+from typing import Final
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.decision import Decision, HostDecision
@@ -40,8 +40,7 @@ class DrainedBackends:
         self.dead &= gone  # an outage that begins later says nothing against an earlier proof
         self.again_at = inf
         undecided = [pair for pair in silent if pair not in self.dead]
-        troubled = cast("Container[Pair]", previous.adjustments.troubles)
-        for pair, witnesses in self.witnesses.ask_servers(undecided, troubled, now).items():
+        for pair, witnesses in self.witnesses.ask_servers(undecided, previous.standings, now).items():
             if pair not in gone:
                 continue
             answering_since = min((witness.since for witness in witnesses if witness.answers(now)), default=inf)

@@ -9,21 +9,21 @@ from collections.abc import Collection, Container, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from math import inf
-from typing import Final, cast
+from typing import Final
 
 from pyminuteman._util.pieces import Pieces
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.checks import roles
-from pyminuteman.controller.backends.decision import Decision, HostDecision
+from pyminuteman.controller.backends.decision import Decision, HostDecision, mark
 from pyminuteman.controller.backends.evidence.probe_records import DEAD_SECONDS, BackendProbes
-from pyminuteman.controller.backends.evidence.shared_results import Pair
+from pyminuteman.controller.backends.evidence.shared_results import Pair, of_health
 from pyminuteman.controller.backends.grading.cuts import Cuts
 from pyminuteman.controller.backends.grading.drained import DrainedBackends
 from pyminuteman.controller.backends.grading.hosts import HostStates
 from pyminuteman.controller.backends.grading.routed import unlike_their_siblings
-from pyminuteman.controller.backends.grading.suspects import Grades, Suspects
+from pyminuteman.controller.backends.grading.suspects import Suspects
 from pyminuteman.controller.backends.grading.view import DecisionView, is_routed
 from pyminuteman.controller.backends.knowledge import Knowledge
 from pyminuteman.controller.backends.probes.schedule import Probes
@@ -32,9 +32,9 @@ from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.choosing.choice import Trouble, are_interchangeable
+from pyminuteman.vips.choosing.choice import are_interchangeable
+from pyminuteman.vips.choosing.standing import WELL, Finder, Finding, Standing, Standings, Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
-from pyminuteman.vips.resolution import BackendTarget
 from pyminuteman.vips.table.desired import DesiredTable
 
 _COMPARED_MAX: Final = 8
@@ -43,7 +43,6 @@ _DAEMON_CHECKS_SECONDS: Final = 15.0
 """By this long after its return, a daemon has checked its own backends, and reported them."""
 _ENDED_REPORT_SECONDS: Final = 1.0
 """A probe and its repeat take less. But a host that cannot send them never has a result."""
-_EJECTIONS: Final = frozenset({Trouble.OVERLOADED, Trouble.SILENT, Trouble.EJECTED})
 
 
 class Grader:
@@ -72,15 +71,17 @@ class Grader:
         self._replicas: set[Pair] = set()
         self._timing_out: set[BackendKey] = set()
         """The backends whose default check fails in a way that overload can explain too."""
+        self._discounted: set[BackendKey] = set()
+        """Those whose default check fails in a way that may be wrong about a working service."""
         self._unlike_siblings: set[Pair] = set()
         self._good_siblings: dict[tuple[VIPKey, int], bool] = {}
         """By VIP and address family, within one decision. Each failing backend would search its VIP again."""
-        self._spare: set[BackendKey] = set()
+        self._dispensable: set[BackendKey] = set()
         """The backends on probation that some VIP does without, within one decision. Each of their VIPs would search again."""
 
     def deciding(self, known: Knowledge, previous: Decision, now: float) -> Pieces[Decision]:
         """Decide, and schedule probes. The table must not change meanwhile. A probe that ends causes another decision."""
-        self._known, self._again_at, self._spare = known, inf, set()
+        self._known, self._again_at, self._dispensable = known, inf, set()
         hosts = self._hosts = self._host_states.decide(known, previous.hosts, now)
         self._draft.decision = replace(previous, known=known, hosts=hosts)
         self._drained.decide(hosts, previous, now)
@@ -93,30 +94,21 @@ class Grader:
         grades = yield from self._grade_all(previous, now)
         cuts = self._cuts.decide(known, hosts, grades, previous.cuts, now)
         self._probes.keep_hosts(hosts.probed.keys() | self._witnesses.probed | self._drained.witnesses.probed)
-        other_roles = roles.of_other_vips(known.of_vips, self._table) | set(filter(self._accepts_connections, self._replicas))
-        adjustments = replace(
-            known.operator,
-            unhealthy=frozenset(grades.unhealthy),
-            troubles=cast("Mapping[BackendTarget, Trouble]", grades.troubles),  # a copy would hash every key again
-            other_roles=other_roles,
-            excused=frozenset(grades.excused),
-            spared=cuts.spared,
-            departed=hosts.departed,
-        )
-        silent_or_refusing = (pair for pair, trouble in grades.troubles.items() if trouble in _EJECTIONS)
-        ejected = frozenset(pair for pair in silent_or_refusing if pair[0].protocol is Protocol.TCP) - grades.unhealthy
+        mark(grades, self._cuts.uncut, keeps_connections=True)
+        mark(grades, roles.of_other_vips(known.of_vips, self._table), has_other_role=True)
+        mark(grades, filter(self._accepts_connections, self._replicas), has_other_role=True)
         again_at = min(hosts.again_at, self._again_at, cuts.again_at, self._drained.again_at)
         return Decision(
             known=known,
             hosts=hosts,
             failing=self._failing,
-            ejected=ejected,
             cuts=cuts,
-            adjustments=adjustments,
+            adjustments=replace(known.operator, departed=hosts.departed),
+            standings=grades,
             again_at=again_at,
         )
 
-    def _grade_all(self, previous: Decision, now: float) -> Pieces[Grades]:
+    def _grade_all(self, previous: Decision, now: float) -> Pieces[dict[Pair, Standing]]:
         known, suspects = self._known, self._suspects
         dead = self._dead_with_their_hosts(previous)
         troubled = self._troubled(dead)
@@ -124,7 +116,9 @@ class Grader:
         # The last decision counts too, because it says which siblings may be used.
         before, self._in_trouble = self._in_trouble, {*troubled, *(vip for vip, _ in known.unadmitted)}
         uncached = before | self._in_trouble
-        grades = Grades(dict(known.unadmitted))
+        discounted = ((vip.key, key) for key in self._discounted for vip in self._tcp_vips_with(key))
+        grades = {pair: Standing(finding=self._of_check(pair)) for pair in discounted if pair not in known.of_vips}
+        grades.update(zip(known.unadmitted, map(rule.UNADMITTED.__getitem__, known.unadmitted.values()), strict=True))
         for vip in troubled | suspects.backends:
             of_vip = suspects.grades.pop(vip, None)
             if of_vip is None or vip in uncached:
@@ -135,15 +129,19 @@ class Grader:
             if vip not in uncached:
                 suspects.grades[vip] = of_vip
             grades.update(of_vip)
-        grades.troubles.update(dict.fromkeys(dead, Trouble.EJECTED))
+        for pair in dead:
+            finding = rule.finding_of(self._probes.backends[pair[1]])
+            grades[pair] = Standing(Trouble.EJECTED, is_excused=grades.get(pair, WELL).is_excused, finding=finding)
         return grades
 
-    def _grade(self, vip: VIP, keys: Collection[BackendKey], previous: Decision, now: float) -> Pieces[Grades]:
-        grades = Grades()
+    def _grade(self, vip: VIP, keys: Collection[BackendKey], previous: Decision, now: float) -> Pieces[Standings]:
+        grades = {}
         of_siblings = self._follow_probes(vip, keys, now)
         for key in keys:
             yield
-            grades.add((vip.key, key), rule.grade(self._evidence(vip, key, of_siblings[key.family], previous)))
+            standing = rule.grade(self._evidence(vip, key, of_siblings[key.family], previous))
+            if standing != WELL:
+                grades[vip.key, key] = standing
         return grades
 
     def _accepts_connections(self, pair: Pair) -> bool:
@@ -194,7 +192,7 @@ class Grader:
     def _follow_checks(self, previous: Decision, now: float) -> Pieces[None]:
         """Ask the rule which failures of this node's default checks are proof, and have the others probed."""
         failing: set[BackendKey] = set()
-        self._timing_out = set()
+        self._timing_out, self._discounted = set(), set()
         self._good_siblings = {}
         failed = [(key, health) for key, health in self._known.checks.items() if health.confirmed and not health.healthy]
         # A sibling that has answered since the last failure clears all earlier ones.
@@ -202,6 +200,7 @@ class Grader:
         for key, health in failed:
             yield
             if not self._is_about_the_backend(key, health, now):
+                self._discounted.add(key)
                 continue
             if rule.is_proof_by_itself(
                 health.failure, only_connects=self._known.only_connects(key), was_proof=key in previous.failing
@@ -284,13 +283,13 @@ class Grader:
             return True
         for vip in self._table.vips_with(key):
             found = self._known.of_vips.get((vip, key))
-            if found is not None and found.verdict is not Verdict.BAD and (vip, key) in previous.adjustments.unhealthy:
+            if found is not None and found.verdict is not Verdict.BAD and previous.standing((vip, key)).is_unhealthy:
                 return True
         return False
 
     def _dead_with_their_hosts(self, previous: Decision) -> set[Pair]:
         """The ejected backends that are as silent as their dead hosts. They stay ejected, whatever their siblings do."""
-        if not previous.ejected:
+        if not self._hosts.dead or not previous.ejected():
             return set()
         on_dead_hosts = set(self._probes.backends) & set[BackendKey]().union(*self._hosts.dead.values())
         silent = [key for key in on_dead_hosts if self._probes.backends[key].is_dead]
@@ -323,7 +322,7 @@ class Grader:
     def _evidence(self, vip: VIP, key: BackendKey, of_siblings: rule.Siblings, previous: Decision) -> rule.Evidence:
         known, pair = self._known, (vip.key, key)
         check = known.of_vips.get(pair) or known.checks.get(key)
-        host = self._table.backend(vip.key, key).agent
+        host, before = self._table.backend(vip.key, key).agent, previous.standing(pair)
         return rule.Evidence(
             is_tcp=vip.key.protocol is Protocol.TCP,
             is_udp=vip.key.protocol is Protocol.UDP,
@@ -332,6 +331,7 @@ class Grader:
             is_interchangeable=are_interchangeable(vip.settings),
             check=Verdict.UNKNOWN if check is None else check.verdict,
             has_own_check=pair in known.of_vips,
+            of_check=self._of_check(pair),
             default_failure=self._default_failure(key),
             is_timing_out=key in self._timing_out,
             is_reported=pair in self._reports,
@@ -344,9 +344,17 @@ class Grader:
             is_host_dead=self._is_host_dead(vip.key, key),
             admission=known.unadmitted.get(pair, Trouble.NONE),
             is_in_use=self._table.takes_connections(vip.key, key),
-            before=previous.trouble(pair),
-            was_unhealthy=pair in previous.adjustments.unhealthy,
+            before=before.trouble,
+            was_unhealthy=before.is_unhealthy,
         )
+
+    def _of_check(self, pair: Pair) -> Finding:
+        known = self._known
+        health = known.own_checks.get(pair) if pair in known.of_vips else known.checks.get(pair[1])
+        own = of_health(health)
+        if health is None or own is None or not own.reason:
+            return known.reported(pair)
+        return Finding(Finder.CHECK, own.reason, is_refusal=bool(health.reason) and health.failure is Result.REFUSED)
 
     def _is_host_dead(self, vip: VIPKey, key: BackendKey) -> bool:
         if key not in self._hosts.dead_without_daemon:
@@ -368,12 +376,12 @@ class Grader:
         self._probes.share_strain(probed)
         for key, probes in probed.items():
             self._limit_own_path(self._table.backend(vip.key, key), now)
-            if not probes.is_on_probation or key in self._spare:
+            if not probes.is_on_probation or key in self._dispensable:
                 continue
             if all(self._table.takes_connections(other, key) for other in self._table.vips_with(key)):
                 self._probes.forgive(key)  # it was needed
             else:
-                self._spare.add(key)
+                self._dispensable.add(key)
         silent = {key: probes for key, probes in probed.items() if probes.result is Result.SILENT}
         found = {family: self._siblings(vip, silent, now, family=family) for family in (IPV4, IPV6)}
         if self._hosts.away and not are_interchangeable(vip.settings):  # otherwise the search would change no grade

@@ -9,7 +9,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Mapping
+from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from math import inf
 from typing import Final, NamedTuple
@@ -17,11 +17,11 @@ from typing import Final, NamedTuple
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.decision import CutDecision, Subject
 from pyminuteman.controller.backends.evidence.probe_records import DEAD_SECONDS, HostProbes
-from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.knowledge import HostNews, Knowledge
 from pyminuteman.controller.backends.probes.witnesses import Witnesses
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.own_link import OwnLink
+from pyminuteman.vips.choosing.standing import Standings
 
 _SILENCE_SECONDS: Final = 3.0
 """A witness is probed every second, and a probe may be lost."""
@@ -76,15 +76,15 @@ class Hearing:
         self,
         failures: Mapping[Subject, Failure],
         known: Knowledge,
-        troubled: Container[Pair],
+        standings: Standings,
         previous: CutDecision,
         now: float,
     ) -> CutDecision:
-        """Take all present failures. The ``troubled`` backends are the last to be asked as witnesses."""
+        """Take all present failures. Backends in trouble are the last to be asked as witnesses."""
         before = {subject: _belief_in(subject, previous) for subject in failures}
         in_doubt = [failure for subject, failure in failures.items() if _needs_witness(failure, before[subject])]
         self._links = {failure.address: self._link_towards(failure.address, now) for failure in in_doubt}
-        self._answers = self._listen(known.hosts, troubled, now)
+        self._answers = self._listen(known.hosts, standings, now)
         is_alone = bool(known.hosts) and self._has_members_since is None  # a host without a cluster misses nobody
 
         subjects: dict[_Belief, list[Subject]] = {belief: [] for belief in _Belief}
@@ -149,10 +149,10 @@ class Hearing:
         # The ports of a switch return one by one, so after an outage each host gets its full time again.
         return OwnLink(None, now, silence_seconds=_SILENCE_SECONDS, memory_seconds=DEAD_SECONDS)
 
-    def _listen(self, members: Mapping[str, HostNews], troubled: Container[Pair], now: float) -> dict[str, Verdict]:
+    def _listen(self, members: Mapping[str, HostNews], standings: Standings, now: float) -> dict[str, Verdict]:
         """Tell the links what was heard, and return whether anybody answers on each."""
         has_members = any(news.gossip is Gossip.ALIVE for news in members.values())
-        witnesses = self._witnesses.ask(() if has_members else self._links, members, troubled, now)
+        witnesses = self._witnesses.ask(() if has_members else self._links, members, standings, now)
         if not has_members:
             self._has_members_since = None
             return {address: _note_answers(link, witnesses[address], now) for address, link in self._links.items()}

@@ -15,7 +15,7 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.grading.view import DecisionView
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.model import BackendKey
 
 

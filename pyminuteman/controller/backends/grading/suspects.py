@@ -7,38 +7,14 @@ a change of one VIP must not grade them all again.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, field
 
 from pyminuteman.controller.backends.decision import HostDecision
-from pyminuteman.controller.backends.evidence.shared_results import Pair
-from pyminuteman.controller.backends.rule import Grade
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.choosing.choice import Trouble, are_interchangeable
+from pyminuteman.vips.choosing.choice import are_interchangeable
+from pyminuteman.vips.choosing.standing import Standings
 from pyminuteman.vips.model import VIP, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Adjustments
 from pyminuteman.vips.table.desired import DesiredTable
-
-
-@dataclass(slots=True)
-class Grades:
-    """The grades of some backends, in the form that :class:`Adjustments` has."""
-
-    troubles: dict[Pair, Trouble] = field(default_factory=dict)
-    unhealthy: set[Pair] = field(default_factory=set)
-    excused: set[Pair] = field(default_factory=set)
-
-    def add(self, pair: Pair, grade: Grade) -> None:
-        if grade.trouble:
-            self.troubles[pair] = grade.trouble
-        if grade.is_unhealthy:
-            self.unhealthy.add(pair)
-        if grade.is_excused:
-            self.excused.add(pair)
-
-    def update(self, other: Grades) -> None:
-        self.troubles |= other.troubles
-        self.unhealthy |= other.unhealthy
-        self.excused |= other.excused
 
 
 class Suspects:
@@ -51,7 +27,7 @@ class Suspects:
 
     def __init__(self, table: DesiredTable) -> None:
         self.backends: dict[VIPKey, set[BackendKey]] = {}
-        self.grades: dict[VIPKey, Grades] = {}
+        self.grades: dict[VIPKey, Standings] = {}
         self._table = table
         self._changed = table.watch()
         self._inputs: object = None

@@ -12,8 +12,9 @@ from pyminuteman.controller.backends.probes import siblings
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.probes.witnesses import Routes
 from pyminuteman.ipvs import ForwardingMethod, Protocol
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.choice import is_no_last_resort
 from pyminuteman.vips.choosing.places import place_of_backend
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.table.desired import DesiredTable
 
@@ -37,10 +38,10 @@ class DecisionView:
         weight, _ = self.decision.known.operator.weigh(vip.key, backend)
         if not weight:
             return False
+        standing = self.decision.standing((vip.key, backend.key))
         if not vip.settings.refuses:
-            return not self.decision.adjustments.has_long_failed(vip.key, backend)  # any other is at least a last resort
-        pair = vip.key, backend.key
-        return pair not in self.decision.adjustments.unhealthy and self.decision.trouble(pair) is not Trouble.UNCHECKED
+            return not is_no_last_resort(backend, standing)
+        return not standing.is_unhealthy and standing.trouble is not Trouble.UNCHECKED
 
     def is_up(self, backend: Backend) -> bool:
         return backend.agent not in self.decision.hosts.reach

@@ -13,6 +13,7 @@ from pyminuteman.controller.backends.evidence.probe_records import Gateway, Host
 from pyminuteman.controller.backends.evidence.shared_results import Pair
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.ipvs import Protocol
+from pyminuteman.vips.choosing.standing import WELL, Standings
 from pyminuteman.vips.model import VIP, BackendKey, VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
 
@@ -37,9 +38,9 @@ class Witnesses:
         self._probes = probes
 
     def ask(
-        self, silent: Iterable[str], members: Container[str], troubled: Container[Pair], now: float
+        self, silent: Iterable[str], members: Container[str], standings: Standings, now: float
     ) -> dict[str, list[HostProbes]]:
-        """Return the probes of the witnesses for each silent address. The ``troubled`` backends are the last choice."""
+        """Return the probes of the witnesses for each silent address. Backends in trouble are the last choice."""
         self.probed = set()
         source_for = cache(self._routes.source_for)
         hosts: dict[str | None, list[HostProbes]] = {}
@@ -47,14 +48,14 @@ class Witnesses:
         for address in silent:
             source = source_for(address)
             if source not in hosts:
-                backends = self._backends(self._table.vips.values(), troubled)
+                backends = self._backends(self._table.vips.values(), standings)
                 hosts[source] = self._ask_hosts(_reached_from(source, backends, source_for), now)
             # When a second network loses its route, the default route takes over, with another source address.
             is_peer = address in members and source in self._table.own_addresses
             witnesses[address] = hosts[source] + self._ask_gateway(address, now, is_peer=is_peer)
         return witnesses
 
-    def ask_servers(self, silent: Iterable[Pair], troubled: Container[Pair], now: float) -> dict[Pair, list[HostProbes]]:
+    def ask_servers(self, silent: Iterable[Pair], standings: Standings, now: float) -> dict[Pair, list[HostProbes]]:
         """Like :meth:`ask`, with only the other hosts of each backend's VIP.
 
         Those of any VIP count if it has none, or if it has a backend on this host, to which the clients can go.
@@ -65,7 +66,7 @@ class Witnesses:
         @cache
         def hosts_of(vip: VIPKey | None, source: str | None) -> list[HostProbes]:
             vips = self._table.vips.values() if vip is None else [self._table.vips[vip]]
-            return self._ask_hosts(_reached_from(source, self._backends(vips, troubled), source_for), now)
+            return self._ask_hosts(_reached_from(source, self._backends(vips, standings), source_for), now)
 
         @cache
         def is_served_here(vip: VIPKey) -> bool:
@@ -98,14 +99,14 @@ class Witnesses:
         self.probed.update(asked)
         return list(asked.values())
 
-    def _backends(self, vips: Iterable[VIP], troubled: Container[Pair]) -> Iterator[BackendKey]:
+    def _backends(self, vips: Iterable[VIP], standings: Standings) -> Iterator[BackendKey]:
         """The TCP backends on other hosts, beginning with those that are most likely to answer."""
         last = []
         for vip in vips:
             for backend in vip.backends if vip.key.protocol is Protocol.TCP else ():
                 if not self._table.own_addresses.isdisjoint((backend.address, backend.agent)):
                     continue
-                if (vip.key, backend.key) in troubled:
+                if standings.get((vip.key, backend.key), WELL).trouble:
                     last.append(backend.key)
                 else:
                     yield backend.key

@@ -6,7 +6,7 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.checks.verdicts import Verdicts, entry_of_failure, reasons, reports
+from pyminuteman.controller.backends.checks.verdicts import Verdicts, entry_of_failure, finding_of, reports
 from pyminuteman.controller.backends.decision import Decision
 from pyminuteman.controller.backends.evidence.shared_results import BAD, GOOD, UNHEALTHY, Nodes, key_of_default_pass
 from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
@@ -111,12 +111,11 @@ def test_a_failure_without_a_reason_is_no_pass() -> None:
     assert read((ONE, report_key(HERE)), value=b"")[0] == {(WEB, HERE): None}
 
 
-def test_reasons_gives_the_reporting_node_and_text() -> None:
+def test_a_finding_has_the_reporting_node_and_text() -> None:
     said = (ONE, f"unhealthy/{HERE}"), (TWO, f"{BAD}{SIX}"), (ONE, "unhealthy/nobody"), (THREE, f"{BAD}{DATABASE}")
-    assert reasons(decided(*said, claimants=[TWO], value=b"\xff" * 999), ONE) == {
-        HERE: (ONE, "\ufffd" * 200),
-        SIX: (TWO, "\ufffd" * 200),
-    }
+    checks = decided(*said, claimants=[TWO], value=b"\xff" * 999)
+    found = [finding_of(checks, (WEB, key)) for key in (HERE, SIX, DATABASE)]
+    assert [(finding.node, finding.words) for finding in found] == [(None, "\ufffd" * 200), (TWO, "\ufffd" * 200), (None, "")]
 
 
 def published(health: Health, check=None) -> dict[str, bytes]:
@@ -151,4 +150,4 @@ def test_a_report_names_its_check_if_other_nodes_can_make_it(check, repeated) ->
         report_key(HERE)
     ]
     assert read((ONE, report_key(HERE)), value=value)[0] == {(WEB, HERE): repeated}
-    assert reasons(decided((ONE, report_key(HERE)), value=value), ONE) == {HERE: (ONE, "[fd00::1]:80: no")}
+    assert finding_of(decided((ONE, report_key(HERE)), value=value), (WEB, HERE)).words == "[fd00::1]:80: no"

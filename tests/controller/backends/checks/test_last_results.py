@@ -7,7 +7,7 @@ import pytest
 from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.checks.targets import ListedVIPs
-from pyminuteman.controller.backends.checks.verdicts import HANDOVER_SECONDS, reasons
+from pyminuteman.controller.backends.checks.verdicts import HANDOVER_SECONDS
 from pyminuteman.controller.backends.evidence.shared_results import BAD, GOOD, OF_VIP, OFF, UNHEALTHY, key_of_result
 from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import encode
@@ -105,7 +105,8 @@ def test_a_copy_does_not_count_while_the_claimant_is_there() -> None:
 def test_the_failure_of_a_backend_on_the_host_of_the_stopped_daemon_stays_too() -> None:
     node = left_alone(claimed(on(HERE), on(THERE)) | {f"{UNHEALTHY}{THERE}:8080": b"answered 503"})
     assert node.weights(after=120) == {HERE: 1, THERE: 0}
-    assert reasons(node.controller.steering.decision.checks, node.replica.me) == {on(THERE).key: (OTHER, "answered 503")}
+    (((_, backend), standing),) = node.controller.steering.decision.standings.items()
+    assert (backend, standing.finding.node, standing.finding.words) == (on(THERE).key, OTHER, "answered 503")
 
 
 def test_a_check_that_this_node_can_repeat_brings_a_recovered_backend_back() -> None:

@@ -9,7 +9,7 @@ import pytest
 from pyminuteman.controller.backends.evidence.shared_results import NO_VERDICT
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ForwardingMethod
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
 from tests.support.controller.probing_host import REFUSED, SILENT, WEB, Host, backend, key, web
 

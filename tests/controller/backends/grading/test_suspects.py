@@ -10,7 +10,7 @@ from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.knowledge import HostNews, Knowledge
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.testing.simulation.seeds import seeded
-from pyminuteman.vips.choosing.choice import Trouble
+from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments
