@@ -37,6 +37,7 @@ FOR_COVERAGE = (
     "controller/operators/test_removals.", "controller/test_retirement.", "controller/backends/grading/test_suspects.",
     "controller/kernel/test_sync_schedule.", "controller/claims/test_work_of_absences.", "controller/test_store_outages.",
     "controller/claims/test_yielding.", "controller/claims/test_caps.", "membership/test_restarts.",
+    "controller/test_holds.",
 )  # fmt: skip
 """Costly files that coverage needs. Those of their tests that `make coverage` runs are left to `make test-heavy`."""
 

@@ -1,7 +1,4 @@
-"""What the controller returns to the loop that runs it: what to publish, and what to sync. Pure.
-
-The daemon's loop and the simulation both only carry these out, so the simulation tests the daemon's own logic.
-"""
+"""What the controller returns to the loop that runs it: what to publish, and what to sync. Pure."""
 
 from __future__ import annotations
 
@@ -42,6 +39,7 @@ class Publication(NamedTuple):
         claims: Its own claims, and those that it keeps for dead nodes.
         drain_reports: Whether it still has connections to what is drained.
         results: The results of its checks.
+        held: The claims whose removal it holds back.
         must_decide: Whether the claims that bypass the store have changed, so that a new decision is due.
     """
 
@@ -49,6 +47,7 @@ class Publication(NamedTuple):
     claims: ClaimEntries
     drain_reports: Mapping[str, bytes]
     results: dict[str, bytes]
+    held: dict[str, bytes]
     must_decide: bool
 
 

@@ -5,7 +5,8 @@
 2. While a service's loss is held back, its held destinations get the weights of such a state. They do not if that would
    close the service, because after a restart nothing would open it again (rule 4).
 3. They count as a loss whatever their weight is. Otherwise a server's restart would remove it for as long as a registry fails.
-4. A service whose VIP has been in no state since the start stays as the kernel has it.
+4. A service whose VIP has been in no state since the start stays as the kernel has it. Usually the node
+   knows the VIP from :mod:`~pyminuteman.controller.holds`.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from pyminuteman.ipvs.planning.weight_zero import service_to_hold
 from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, WEIGHT, WEIGHT_0, Entry, destination_rows
 from pyminuteman.ipvs.snapshot import pack_service
 from pyminuteman.vips.choosing.places import possible_places
+from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.table.desired import DesiredState
@@ -30,6 +32,8 @@ class HeldVIPs:
 
     def __init__(self) -> None:
         self.vips: Mapping[VIPKey, VIP] = {}
+        self.former_claims: list[Claim] = []
+        """The claims that those VIPs had before the last sync."""
         self._state = DesiredState()
         self._synced: Mapping[VIPKey, Resolution] = {}
         """The resolutions of the last sync, which still have the backends that the next one may hold back."""
@@ -87,6 +91,7 @@ class HeldVIPs:
                 {backend.key: backend for backend in (*of_other_services, *vip.backends)}.values()
             )
         self.vips = vips
+        self.former_claims = [claim for key in vips if key in synced for claim in synced[key].claims]
 
 
 def _held_backends(packed: bytes, losses: Losses, versions: list[VIP], own_addresses: frozenset[str]) -> list[Backend]:

@@ -478,6 +478,7 @@ class DesiredTable:
             self._lacked_docker_proxy,
             cache(partial(self._named.empty_families, vips=self._vips, own_addresses=self.own_addresses)),
             self._standings,
+            self.claims_on,
         )
 
     def _note_failures(self, before: VIP, vip: VIP) -> None:

@@ -8,29 +8,12 @@ import pytest
 import trio
 
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.kernel_rig import WEB, Rig, vip
 from tests.controller.virtual_cluster import open_cluster
-from tests.support.controller.removals import FOUR, Registry, confirm, read, say
+from tests.support.controller.removals import FOUR, Registry, confirm, listed, meet_refusal, read, say
 from tests.support.virtual_time import on_virtual_clock
-
-
-async def meet_refusal(node, number: int) -> None:
-    """Report a client's refused connection, as the packet filter does."""
-    prober = node.runner.prober
-    for found, backend in prober.states.backends_at(Backend(f"10.0.0.{number}", 80).key):
-        prober.states.suspect(found, [backend], Result.REFUSED, trio.current_time())
-    prober.wake()
-    await trio.sleep(2)
-
-
-async def listed(node) -> dict[int, tuple[str, bool]]:
-    """The state of each backend in the API, and whether it says that its removal is held back."""
-    rows = [row for vip in backends_view(await node.status.observe()).vips for row in vip.backends]
-    return {int(row.address.rpartition(".")[2]): (row.state, "held back" in row.detail) for row in rows}
 
 
 @pytest.mark.parametrize("left", [[vip(WEB, 11)], []], ids=["scaled down", "an empty answer"])

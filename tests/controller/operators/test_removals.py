@@ -84,7 +84,7 @@ async def test_one_confirmation_counts_on_all_hosts_and_only_once() -> None:
         (PushSource, False, [], None),
         (Registry, False, [11], FOUR),
         (Registry, True, [11], {11: 1}),
-        (Registry, True, [], FOUR),
+        (Registry, True, [], {11: 1}),
     ],
     ids=["ordered", "not confirmed", "confirmed", "more was lost than was confirmed"],
 )
@@ -184,7 +184,7 @@ async def test_a_loss_that_others_hold_back_is_shown_and_cannot_be_confirmed_onc
         await say(one, vip(WEB, *FOUR))
         await say(one, vip(WEB, 11))
         assert held_elsewhere(two.runner) is None, "its own confirmation releases the other node too"
-        late = await cluster.start(read(PushSource()))
+        late = await cluster.start(read(PushSource()), Rig(max_loss_percent=100))
         await trio.sleep(5)
         shown = status_view(await seen_by(late)).held_back_elsewhere
         assert (shown.text.count("3 of 4 destinations (75 %) on n"), shown.services) == (2, [str(WEB)])
@@ -192,7 +192,8 @@ async def test_a_loss_that_others_hold_back_is_shown_and_cannot_be_confirmed_onc
         with pytest.raises(NotNow, match="review it and confirm again"):
             await late.commands.confirm("", shown.id)
         assert two.kernel.weights() == FOUR
-        await confirm(late)  # its table has lost the last backend, so it now holds that back itself
+        await late.commands.confirm("", held_elsewhere(late.runner).identity)
+        await trio.sleep(5)
         assert [node.kernel.weights() for node in (one, two, late)] == [None] * 3
 
 
@@ -211,12 +212,12 @@ async def test_the_end_of_a_hold_is_published_without_waiting_for_a_decision(mon
 
 
 @on_virtual_clock
-async def test_a_host_that_never_had_the_vip_confirms_its_removal() -> None:
+async def test_a_host_that_holds_nothing_back_confirms_the_removal_for_the_others() -> None:
     async with open_cluster() as cluster:
         one, two = await cluster.start(read(Registry())), await cluster.start()
         await say(one, vip(WEB, *FOUR))
         await say(one)
-        late = await cluster.start(read(PushSource()))
+        late = await cluster.start(read(PushSource()), Rig(max_loss_percent=100))
         await trio.sleep(5)
         assert late.rig.reconciler.status.held is None
         await late.commands.confirm("", status_view(await seen_by(late)).held_back_elsewhere.id)

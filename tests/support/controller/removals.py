@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import trio
 
+from pyminuteman.health.results import Result
 from pyminuteman.sources.push import PushSource
+from pyminuteman.views.vips import backends_view
+from pyminuteman.vips.model import Backend
 
 FOUR = {11: 1, 12: 1, 13: 1, 14: 1}
 
@@ -36,3 +39,18 @@ async def confirm(node) -> None:
 
 async def seen_by(node):
     return await node.status.observe()
+
+
+async def meet_refusal(node, number: int) -> None:
+    """Report a client's refused connection, as the packet filter does."""
+    prober = node.runner.prober
+    for found, backend in prober.states.backends_at(Backend(f"10.0.0.{number}", 80).key):
+        prober.states.suspect(found, [backend], Result.REFUSED, trio.current_time())
+    prober.wake()
+    await trio.sleep(2)
+
+
+async def listed(node) -> dict[int, tuple[str, bool]]:
+    """The state of each backend in the API, and whether it says that its removal is held back."""
+    rows = [row for vip in backends_view(await node.status.observe()).vips for row in vip.backends]
+    return {int(row.address.rpartition(".")[2]): (row.state, "held back" in row.detail) for row in rows}

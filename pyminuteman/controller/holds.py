@@ -1,0 +1,121 @@
+"""What a node knows of the removal that its host holds back, and how a node that starts takes that over. Pure.
+
+The guard compares the desired table with the kernel's. After a boot that is empty, so the guard alone would hold nothing.
+
+1. The first nodes publish the claims whose removal they hold back, as ``held-back/NODE/KEY``. ``NODE`` has made the claim, and
+   ``KEY`` is that of its own entry. No running node reads them.
+2. A node that starts puts them into its kernel, as far as its own policy accepts them. Its next sync lacks them, so its own
+   guard judges their removal as the others' did.
+3. It ignores them if it hears other nodes and none of those holds anything back. That hold has ended while it was away.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller.claims.entries import ClaimTable, encode, head_of
+from pyminuteman.controller.claims.reader import StoreReader
+from pyminuteman.controller.desired_state import DesiredStateBuilder
+from pyminuteman.controller.kernel.intentions import Author
+from pyminuteman.controller.operators.removals import HELD_BACK, held_entry
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import VIP, VIPKey
+
+_PREFIX: Final = f"{HELD_BACK}/"
+_PUBLISHERS: Final = 3
+"""All nodes begin to hold back at the same moment, so they cannot wait to see who publishes."""
+
+
+class Holds:
+    """One node's part in this.
+
+    Attributes:
+        vips: The backends whose removal is held back.
+        notice: The entry that tells the other nodes of it.
+        taken_over: The authors of the VIPs that this node is taking over. The loop empties it after the syncs of rule 2.
+        published_sources: Set by the caller: the names of this node's sources whose claims other nodes may have.
+    """
+
+    def __init__(self, store: StoreReader, builder: DesiredStateBuilder) -> None:
+        self.vips: Mapping[VIPKey, VIP] = {}
+        self.notice: dict[str, bytes] = {}
+        self.taken_over: dict[VIPKey, Author] = {}
+        self.published_sources: Container[str] = ()
+        self._store, self._builder = store, builder
+        self._claims: list[Claim] = []
+        self._entries: dict[str, bytes] = {}
+        self._is_publisher = False
+        self._has_read = False
+
+    def take_over(self, live: Collection[NodeId]) -> None:
+        """Read the held claims, the first time that the store is complete."""
+        if self._has_read or not self._store.is_complete:
+            return
+        self._has_read = True
+        notices, table = self._store.get_all(HELD_BACK), ClaimTable()
+        if live and notices.keys().isdisjoint(live):
+            return  # rule 3
+        for entry in self._store.entries(_PREFIX):
+            node, _, key = entry.key.removeprefix(_PREFIX).partition("/")
+            with suppress(ValueError):  # whatever another node wrote
+                table.update(NodeId.parse(node), key, entry.value)
+        self._keep(list(filter(None, map(self._builder.would_accept, table.all()))))
+        vips: dict[VIPKey, VIP] = {}
+        for claim in self._claims:
+            vip = vips.get(claim.vip.key, claim.vip)
+            vips[vip.key] = vip.with_backends(
+                {backend.key: backend for backend in (*vip.backends, *claim.vip.backends)}.values()
+            )
+            self.taken_over[vip.key] = Author(claim.node, claim.source)
+        self.vips = vips
+        if self.taken_over and self._store.me in notices:  # or hosts that boot together would miss each other's entries
+            self.notice = {HELD_BACK: notices[self._store.me]}
+            self._is_publisher = any(key.startswith(_PREFIX) for key in self._store.own())
+
+    def note_sync(self, vips: Mapping[VIPKey, VIP], former: Iterable[Claim], loss: Shrinkage | None) -> bool:
+        """Note what the last sync has held back, and the ``former`` claims on those VIPs. Return whether that is news."""
+        before = self.vips, self.notice
+        if not self.taken_over:
+            self.vips, self.notice = vips, held_entry(loss, self._builder.state)
+            me = str(self._store.me)
+            public = (claim for claim in former if claim.node != me or claim.source in self.published_sources)
+            self._keep(_held_part([*self._claims, *public], vips))
+        return (self.vips, self.notice) != before
+
+    def _keep(self, claims: list[Claim]) -> None:
+        if claims != self._claims:
+            self._claims, self._entries = claims, _entries_of(claims)
+
+    def to_publish(self, live: Iterable[NodeId]) -> dict[str, bytes]:
+        """The held claims, if this node publishes them. It then goes on, because newer members have yet to read them."""
+        if not self._claims:
+            self._is_publisher = False
+        elif sum(node < self._store.me for node in live) < _PUBLISHERS:
+            self._is_publisher = True
+        return self._entries if self._is_publisher else {}
+
+
+def _entries_of(claims: Iterable[Claim]) -> dict[str, bytes]:
+    """The entries of rule 1. The copies that several readers of a registry have made become one claim."""
+    nodes: dict[str, str] = {}
+    entries: dict[str, bytes] = {}
+    for claim in claims:
+        node = nodes.setdefault(head_of(claim), claim.node)
+        entries |= {f"{_PREFIX}{node}/{key}": value for key, value in encode([claim]).items()}
+    return entries
+
+
+def _held_part(claims: Iterable[Claim], vips: Mapping[VIPKey, VIP]) -> list[Claim]:
+    """These claims with only their held backends. A VIP's own check has ended with its source's listing."""
+    keys = {key: {backend.key for backend in vip.backends} for key, vip in vips.items()}
+    parts = []
+    for claim in claims:
+        held = keys.get(claim.vip.key, ())
+        if backends := [backend for backend in claim.vip.backends if backend.weight and backend.key in held]:
+            parts.append(replace(claim, vip=claim.vip.with_backends(backends), check_kind=None, check_text=""))
+    return parts

@@ -1,0 +1,180 @@
+"""A host that starts while a removal is held back gets those backends, and then holds the removal back itself."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from pyminuteman.controller.claims.sources import PublishOptions
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.sources.push import PushSource
+from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.model import VIP, VIPName
+from pyminuteman.vips.policy import Networks, Policy, Rule
+from tests.controller import virtual_cluster
+from tests.controller.kernel_rig import API, WEB, Rig, vip
+from tests.controller.virtual_cluster import Node, open_cluster
+from tests.support.controller.removals import FOUR, Registry, confirm, listed, meet_refusal, read, say
+from tests.support.virtual_time import on_virtual_clock
+
+
+async def holding(cluster, count=2, *, first=None, left=()):
+    nodes = [await cluster.start(read(Registry())) for _ in range(count)]
+    await say(nodes[0], first or vip(WEB, *FOUR))
+    await say(nodes[0], *left)
+    assert all(node.rig.reconciler.status.held for node in nodes)
+    return nodes
+
+
+async def reboot(cluster, *nodes):
+    """All stop before the first one boots."""
+    for node in nodes:
+        await node.stop()
+    booted = [await cluster.start_again(node) for node in nodes]
+    await trio.sleep(15)
+    return booted
+
+
+def published(node):
+    return [key for key in node.runner.store.own() if key.startswith("held-back/")]
+
+
+@pytest.mark.parametrize(
+    ("left", "rest"),
+    [([], None), ([vip(WEB, 11)], {11: 1}), ([vip(WEB, *FOUR, weight=0)], dict.fromkeys(FOUR, 0))],
+    ids=["an empty answer", "scaled down", "weight 0"],
+)
+@pytest.mark.parametrize("confirming", [0, 2])
+@on_virtual_clock
+async def test_a_new_host_gets_the_held_backends_and_one_confirmation_removes_them_everywhere(left, rest, confirming):
+    async with open_cluster() as cluster:
+        nodes = await holding(cluster, left=left)
+        nodes.append(await cluster.start())
+        assert nodes[2].kernel.weights() == FOUR
+        assert nodes[2].rig.reconciler.status.held == nodes[0].rig.reconciler.status.held
+        await trio.sleep(200)
+        assert await listed(nodes[2]) == await listed(nodes[0])
+        await confirm(nodes[confirming])
+        nodes.append(await cluster.start())
+        assert [node.kernel.weights() for node in nodes] == [rest] * 4
+        assert not any(map(published, nodes))
+
+
+@on_virtual_clock
+async def test_the_hold_of_a_new_host_ends_when_the_source_lists_the_backends_again():
+    async with open_cluster() as cluster:
+        reader, _ = await holding(cluster)
+        new = await cluster.start()
+        await say(reader, vip(WEB, *FOUR))
+        assert (new.kernel.weights(), new.rig.reconciler.status.held) == (FOUR, None)
+
+
+@pytest.mark.parametrize("has_disks", [False, True])
+@on_virtual_clock
+async def test_a_hold_outlasts_the_reboot_of_each_host_in_turn(tmp_path, has_disks):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path if has_disks else None
+        for node in reversed(await holding(cluster, 3)):
+            (booted,) = await reboot(cluster, node)
+            assert booted.kernel.weights() == FOUR
+
+
+@pytest.mark.parametrize("count", [1, 5])
+@on_virtual_clock
+async def test_a_hold_outlasts_a_power_cut(tmp_path, count):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        nodes = await holding(cluster, count)
+        assert sum(bool(published(node)) for node in nodes) == min(count, 3)
+        nodes = await reboot(cluster, *nodes)
+        assert [node.kernel.weights() for node in nodes] == [FOUR] * count
+        await confirm(nodes[-1])
+        assert [node.kernel.weights() for node in await reboot(cluster, *nodes)] == [None] * count
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+@on_virtual_clock
+async def test_a_host_that_was_off_during_the_confirmation_does_not_bring_the_vip_back(tmp_path, is_cut_off):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        one, two = await holding(cluster)
+        await two.stop()
+        await confirm(one)
+        await trio.sleep(300)
+        cluster.split(*[2] * is_cut_off)
+        two = await cluster.start_again(two)
+        await trio.sleep(30)
+        cluster.split()
+        await trio.sleep(60)
+        assert [node.kernel.weights() for node in (one, two)] == [None, None]
+        assert is_cut_off or "held_back" not in two.rig.events
+
+
+@on_virtual_clock
+async def test_a_daemon_that_restarts_goes_on_following_the_health_of_a_vip_that_no_source_lists(tmp_path):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        node = await cluster.start(read(Registry()), Rig(ledger=Ledger(tmp_path / "ledger", boot="")))
+        await say(node, vip(WEB, *FOUR))
+        await say(node)
+        await node.stop()
+        again = await cluster.boot(Node(1, Rig(node.kernel, Ledger(tmp_path / "ledger", boot="")), read(Registry())))
+        await trio.sleep(5)
+        assert (again.kernel.weights(), "held_back" in again.rig.events) == (FOUR, True)
+        cluster.refusing.add(12)
+        await meet_refusal(again, 12)
+        assert again.kernel.weights() == FOUR | {12: 0}
+
+
+@on_virtual_clock
+async def test_a_new_host_serves_a_held_name_at_the_same_address_although_its_check_has_ended():
+    named = VIP.tcp(VIPName("web", "consul"), 80, vip(WEB, *FOUR).backends)
+    named = replace(named, settings=replace(named.settings, check=HealthCheck("tcp"), when_all_fail="refuse"))
+    async with open_cluster() as cluster:
+        reader, _ = await holding(cluster, first=named)
+        new = await cluster.start()
+        await trio.sleep(5)
+        (service,) = reader.rig.reconciler.served
+        assert new.kernel.weights(service) == FOUR
+        assert new.runner.state.names == reader.runner.state.names != {}
+
+
+@on_virtual_clock
+async def test_a_new_host_takes_over_only_what_its_policy_accepts(monkeypatch):
+    async with open_cluster() as cluster:
+        await holding(cluster)
+        rule = Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.12/31"))
+        monkeypatch.setattr(virtual_cluster, "POLICY", Policy((rule,)))
+        assert (await cluster.start()).kernel.weights() == {12: 1, 13: 1}
+
+
+@on_virtual_clock
+async def test_a_vip_that_was_never_published_stays_on_its_host():
+    async with open_cluster() as cluster:
+        one = await cluster.start(read(Registry()))
+        one.configure(options={"web": PublishOptions(publish="none")})
+        await say(one, vip(WEB, *FOUR))
+        await say(one)
+        assert (one.kernel.weights(), published(one)) == (FOUR, [])
+
+
+@on_virtual_clock
+async def test_a_new_host_follows_an_order_that_only_a_wary_host_holds_back():
+    async with open_cluster() as cluster:
+        one, wary = await cluster.start(read(PushSource())), await cluster.start(rig=Rig(guards_orders=True))
+        await say(one, vip(WEB, *FOUR), vip(API, 11))
+        await say(one, vip(API, 11))
+        plain, alike = await cluster.start(), await cluster.start(rig=Rig(guards_orders=True))
+        await trio.sleep(5)
+        assert [node.kernel.weights() for node in (one, plain, wary, alike)] == [None, None, FOUR, FOUR]
+
+
+@on_virtual_clock
+async def test_malformed_entries_of_held_claims_cost_none_of_the_others():
+    async with open_cluster() as cluster:
+        reader, _ = await holding(cluster)
+        junk = ["held-back/", "held-back/x/vip/1", f"held-back/{reader.id}/vip/1", f"held-back/{reader.id}/vip/1/x/y"]
+        await reader.runner.store.change_own(dict.fromkeys(junk, b"\xc1"))
+        assert (await cluster.start()).kernel.weights() == FOUR
