@@ -33,7 +33,7 @@ FOR_COVERAGE = (
     "controller/second_chance/test_chances.", "controller/backends/checks/test_checks_after_returns.",
     "controller/test_departures.", "controller/operators/test_drains_of_absent_hosts.", "controller/kernel/test_held_backends.",
     "controller/claims/test_kept_addresses.", "controller/kernel/test_kernel_sync.",
-    "controller/backends/watchers/test_laggards.", "controller/backends/test_large_tables.", "controller/test_moving_names.",
+    "controller/backends/watchers/test_outliers.", "controller/backends/test_large_tables.", "controller/test_moving_names.",
     "controller/operators/test_removals.", "controller/test_retirement.", "controller/backends/grading/test_suspects.",
     "controller/kernel/test_sync_schedule.", "controller/claims/test_work_of_absences.", "controller/test_store_outages.",
     "controller/claims/test_yielding.", "controller/claims/test_caps.", "membership/test_restarts.",

@@ -8,7 +8,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from pyminuteman.controller.backends.checks.stand_ins import StandIns
+from pyminuteman.controller.backends.checks.fallbacks import FallbackChecks
 from pyminuteman.kv.lapses import LapsingStore
 
 _PATIENCE_SECONDS: Final = 2.0
@@ -18,20 +18,20 @@ _PUBLISH_SECONDS: Final = 10.0
 """A node repeats a failed write within this time."""
 
 
-async def follow_outages(store: LapsingStore, stand_ins: StandIns, publish: Callable[[], object]) -> NoReturn:
+async def follow_outages(store: LapsingStore, fallbacks: FallbackChecks, publish: Callable[[], object]) -> NoReturn:
     """Run until cancelled. ``publish`` also starts and ends checks."""
     ends_at = inf
     while True:
         with trio.move_on_at(ends_at) as scope:
             await store.wait_failed()
         if scope.cancelled_caught:
-            stand_ins.are_wanted, ends_at = False, inf
+            fallbacks.are_wanted, ends_at = False, inf
             publish()
             continue
         await trio.sleep(_PATIENCE_SECONDS)
         if not store.problem:
             continue
-        stand_ins.are_wanted = True
+        fallbacks.are_wanted = True
         publish()
         while store.problem:  # noqa: ASYNC110 - only during an outage
             await trio.sleep(_POLL_SECONDS)

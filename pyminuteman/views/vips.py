@@ -133,7 +133,7 @@ class _ViewBuilder:
         key = resolution.vip.key
         claims = self.claims.get(key, [])
         excluded = {exclusion.backend: exclusion for exclusion in resolution.exclusions}
-        held = sum(exclusion.held for exclusion in excluded.values())
+        at_weight_zero = sum(exclusion.held for exclusion in excluded.values())
         name = vip_name(key)
         is_resolved = bool(resolution.services) and name in self.observation.desired.names
         return schema.VIP(
@@ -147,7 +147,9 @@ class _ViewBuilder:
             sources=sorted({claim.source for claim in claims}),
             claimed_by=sorted({self.names(claim.node) for claim in claims}),
             failed_open=[str(failure.reason) for failure in resolution.failed_open],
-            counts=schema.BackendCounts(len(resolution.vip.backends) - len(excluded), held, len(excluded) - held),
+            counts=schema.BackendCounts(
+                len(resolution.vip.backends) - len(excluded), at_weight_zero, len(excluded) - at_weight_zero
+            ),
             backends=lazy_list(self.backends(resolution, backends, excluded)) if backends else [],
             state=vip_state(resolution),
             dns_name=self.observation.full_name(name) if is_resolved else "",

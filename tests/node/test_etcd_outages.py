@@ -24,7 +24,7 @@ async def test_the_outage_shows_and_all_nodes_accept_the_same_sources_afterwards
             await until_async(lambda: accepted(other))
             (member,) = etcd.members
             member.kill()
-            await until_async(lambda: all(node.runner.controller.steering.stand_ins.are_wanted for node in (reader, other)))
+            await until_async(lambda: all(node.runner.controller.steering.fallbacks.are_wanted for node in (reader, other)))
             assert "are not arriving" in await texts(other, "check")
             assert not await texts(reader, "check")
             member.wipe()

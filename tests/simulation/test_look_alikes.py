@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.controller.backends.evidence import comparison
-from pyminuteman.controller.backends.watchers import laggards
+from pyminuteman.controller.backends.watchers import outliers
 from pyminuteman.host.second_chance import sampling
 from pyminuteman.vips.choosing import choice
 from tests.simulation.worlds import sampling_host
@@ -26,13 +26,13 @@ def nothing_is_judged(patch: pytest.MonkeyPatch) -> None:
 
 def there_is_no_trial(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(comparison, "phase", lambda **_: comparison.Lag.PASSED_OVER)
-    patch.setattr(laggards, "_FOLLOWED_SECONDS", 1e9)
+    patch.setattr(outliers, "_FOLLOWED_SECONDS", 1e9)
 
 
 def any_number_is_passed_over(patch: pytest.MonkeyPatch) -> None:
     right = choice._lagging
     patch.setattr(comparison._Sibling, "is_better", lambda *_: True)
-    patch.setattr(laggards, "nlargest", lambda _, items, key: sorted(items, key=key))
+    patch.setattr(outliers, "nlargest", lambda _, items, key: sorted(items, key=key))
     patch.setattr(choice, "_lagging", lambda used, group, protocol: right(used, group[:1], protocol))
 
 

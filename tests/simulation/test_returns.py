@@ -10,7 +10,7 @@ import trio
 
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.checks import vip_verdicts
-from pyminuteman.controller.backends.grading import hearing
+from pyminuteman.controller.backends.grading import isolation_check
 from pyminuteman.controller.backends.grading.cuts import Cuts
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.health.hysteresis import CheckPolicy
@@ -225,7 +225,7 @@ def test_a_failover_cuts_the_old_primarys_clients_without_a_witness(monkeypatch:
 @pytest.mark.heavy
 def test_the_checker_finds_planted_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(vip_verdicts, "has_cause", lambda *_, **__: False)
-    monkeypatch.setattr(hearing.Hearing, "_holds_in_company", lambda *_: True)
+    monkeypatch.setattr(isolation_check.IsolationCheck, "_holds_in_company", lambda *_: True)
     assert "admits the demoted" in run(OLD_PRIMARY).findings[0]
     assert "cuts the primary" in run(ONLY_CHECKER).findings[0]
 

@@ -52,18 +52,18 @@ class HeldVIPs:
 
     def unsteered(self, current: Snapshot, losses: Losses) -> Snapshot:
         """The kernel's table, with the weights that held destinations had when their removal was held back (rule 3)."""
-        services = self._steered.keys() & losses.spared.keys() & current.entries.keys()
+        services = self._steered.keys() & losses.kept_entries.keys() & current.entries.keys()
         if not services:
             return current
         entries = {
-            service: _with_rows(current.entries[service], self._steered[service][0], losses.spared[service])
+            service: _with_rows(current.entries[service], self._steered[service][0], losses.kept_entries[service])
             for service in services
         }
         return Snapshot({**current.entries, **entries})
 
     def steered(self, losses: Losses) -> dict[bytes, Entry]:
         """The entries that the services with a held loss get (rule 2)."""
-        entries = dict(losses.spared)
+        entries = dict(losses.kept_entries)
         for service in self._steered.keys() & entries.keys():
             steered = _with_rows(entries[service], *self._steered[service])
             if any(row[WEIGHT] != WEIGHT_0 for row in destination_rows(steered[1])):
@@ -75,7 +75,7 @@ class HeldVIPs:
         synced, self._synced = self._synced, self._state.resolutions
         known, self._by_service = self._by_service, {}
         own_addresses = self._state.own_addresses
-        candidates: dict[bytes, list[VIP]] = {service: [] for service in losses.spared}
+        candidates: dict[bytes, list[VIP]] = {service: [] for service in losses.kept_entries}
         for resolution in chain(self._synced.values(), synced.values()) if candidates else ():
             for service, _ in resolution.services:
                 candidates.get(service.key.packed, []).append(resolution.vip)
@@ -101,7 +101,7 @@ def _held_backends(packed: bytes, losses: Losses, versions: list[VIP], own_addre
     backends = chain.from_iterable(vip.backends for vip in versions)
     by_place = {place: backend for backend in backends for place in possible_places(backend, own_addresses)}
     held = {}
-    for row in Snapshot({packed: losses.spared[packed]}).destinations(key):
+    for row in Snapshot({packed: losses.kept_entries[packed]}).destinations(key):
         if row.weight and row.key not in wanted:
             backend = by_place.get(BackendKey(row.address, row.port)) or Backend(row.address, row.port, 0)
             held[backend.key] = replace(backend, weight=backend.weight or min(row.weight, WEIGHT_MAX), is_halted=False)

@@ -4,7 +4,7 @@ The packet filter reports them (:mod:`pyminuteman.host.second_chance.rules`),
 :mod:`~pyminuteman.controller.second_chance.chances` decides, and conntrack entries that stand in the way are deleted
 (:mod:`~pyminuteman.controller.second_chance.stale_flows`). Then the clients are nudged
 (:mod:`~pyminuteman.controller.second_chance.nudges`). Whatever fails here is reported and retried; IPVS does not depend on it.
-The same rules sample connections, for :mod:`~pyminuteman.controller.backends.watchers.laggards`.
+The same rules sample connections, for :mod:`~pyminuteman.controller.backends.watchers.outliers`.
 """
 
 from __future__ import annotations
@@ -256,16 +256,16 @@ class SecondChance:
             self._prober.sample_readers.remove(read)
 
     def _read_samples(self, reader: SampleReader) -> None:
-        laggards, now, overflows = self._prober.laggards, trio.current_time(), reader.overflows
+        outliers, now, overflows = self._prober.outliers, trio.current_time(), reader.overflows
         segments = reader.receive()
-        if now > laggards.due + _STALL_SECONDS:
-            laggards.samples.lose_track(self._sampled_at)
-        laggards.note(segments, now)
+        if now > outliers.due + _STALL_SECONDS:
+            outliers.samples.lose_track(self._sampled_at)
+        outliers.note(segments, now)
         for segment in segments:
             if segment.kind is SegmentKind.UNREACHABLE:
                 note_refusal(*segment.sender)
         if reader.overflows > overflows:
-            laggards.samples.lose_track(self._sampled_at)
+            outliers.samples.lose_track(self._sampled_at)
         self._sampled_at = now
 
     def _hold(self, failure: Failure) -> bool:

@@ -80,9 +80,9 @@ def shrinkage(current: Snapshot, wanted: Snapshot, scope: Scope, known_out: Know
     return Shrinkage(listed, sum(count for _, count in losses), present)
 
 
-def sparing(loss: Shrinkage, current: Snapshot, wanted: Snapshot, known_out: KnownOut) -> Mapping[bytes, Entry]:
+def keeping(loss: Shrinkage, current: Snapshot, wanted: Snapshot, known_out: KnownOut) -> Mapping[bytes, Entry]:
     """Replacement entries for the shrinking services: as desired, but keeping the destinations that work now."""
-    spared: dict[bytes, Entry] = {}
+    kept_entries: dict[bytes, Entry] = {}
     for key, _ in loss.losses:
         entry = current.entries[key.packed]
         service, rows = wanted.entries.get(key.packed, (entry[0], b""))
@@ -94,8 +94,8 @@ def sparing(loss: Shrinkage, current: Snapshot, wanted: Snapshot, known_out: Kno
             for row in destination_rows(rows)
             if row[WEIGHT] != WEIGHT_0 or row[:DESTINATION_KEY_SIZE] not in kept
         }
-        spared[key.packed] = service, b"".join(sorted(kept.values()))
-    return spared
+        kept_entries[key.packed] = service, b"".join(sorted(kept.values()))
+    return kept_entries
 
 
 def working(entry: Entry) -> int:

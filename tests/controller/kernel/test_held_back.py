@@ -42,7 +42,7 @@ class Table:
             known_out=lambda _service: (),
             confirmed=self.losses.held if confirm else None,
         )
-        self.current = Snapshot({**wanted.entries, **self.losses.spared})
+        self.current = Snapshot({**wanted.entries, **self.losses.kept_entries})
         names = {WEB: "web", API: "api", NEW: "new"}
         return {names[service]: sum(row.weight > 0 for row in found) for service, found in self.current.items()}
 
@@ -110,7 +110,7 @@ def test_a_hold_ends_when_the_backends_are_wanted_again() -> None:
     table = Table(web=rows(1, 2, 3, 4))
     table.want()
     assert table.want(web=rows(1, 2, 3, 4, weight=9)) == {"web": 4}
-    assert (table.losses.held, table.losses.spared) == (None, {})
+    assert (table.losses.held, table.losses.kept_entries) == (None, {})
 
 
 def test_a_confirmation_covers_a_smaller_loss() -> None:
@@ -181,4 +181,4 @@ def test_what_is_spared_under_dh_stands_beside_no_weight_0() -> None:
     service = Service.tcp("11.0.0.1", 80, scheduler="dh")
     current, wanted = Snapshot.of({service: rows(1)}), Snapshot.of({service: rows(1, 2, weight=0)})
     losses = Losses().judge(current, wanted, Scope.everything(), now=0, max_percent=50, known_out=lambda _service: ())
-    assert Snapshot(losses.spared) == current
+    assert Snapshot(losses.kept_entries) == current

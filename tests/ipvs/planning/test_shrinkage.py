@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 
 from pyminuteman.ipvs import Destination, Scope, Service, ServiceKey, Snapshot
-from pyminuteman.ipvs.planning.shrinkage import KnownOut, Shrinkage, shrinkage, sparing
+from pyminuteman.ipvs.planning.shrinkage import KnownOut, Shrinkage, keeping, shrinkage
 from tests.support.strategies import tables
 
 WEB, API = Service.tcp("11.0.0.1", 80), Service.tcp("11.0.0.2", 80)
@@ -68,14 +68,14 @@ def test_backends_known_to_be_out_are_no_loss() -> None:
         assert shrinkage(current, Snapshot.of({WEB: wanted}), EVERYTHING, out(2, 3))[1:3] == (1, 2)
 
 
-def test_sparing_keeps_working_backends_and_applies_other_changes() -> None:
+def test_keeping_keeps_working_backends_and_applies_other_changes() -> None:
     current = Snapshot.of({WEB: rows(1, 2, 3, weight=5) + rows(4, weight=0), API: rows(1)})
     wanted = Snapshot.of(
         {Service.tcp("11.0.0.1", 80, scheduler="rr"): rows(1, weight=7) + rows(2, 3, weight=0) + rows(5, weight=0)}
     )
     known = out(3)
-    spared = Snapshot(sparing(shrinkage(current, wanted, EVERYTHING, known), current, wanted, known))
-    assert spared == {
+    kept = Snapshot(keeping(shrinkage(current, wanted, EVERYTHING, known), current, wanted, known))
+    assert kept == {
         Service.tcp("11.0.0.1", 80, scheduler="rr"): rows(1, weight=7) + rows(2, weight=5) + rows(3, 5, weight=0),
         API: rows(1),
     }

@@ -13,7 +13,7 @@ from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.knowledge import Knowledge, LocalNews
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.controller.backends.watchers.laggards import Laggards
+from pyminuteman.controller.backends.watchers.outliers import Outliers
 from pyminuteman.host.second_chance.packets import Segment
 from pyminuteman.ipvs import Destination
 from pyminuteman.testing.simulation.seeds import seeded
@@ -96,7 +96,7 @@ class SamplingHost:
         self._is_sampling = is_sampling
         self._table = DesiredTable(own_addresses=[OWN_ADDRESS])
         self._states = BackendStates(self._table, Probes(seeded("sampling host")))
-        self._laggards = Laggards(self._states)
+        self._outliers = Outliers(self._states)
         self._events: list[tuple[float, int, Callable[[], object]]] = []
         self._order = count()
         self._is_round_robin, self._last = False, 0
@@ -112,7 +112,7 @@ class SamplingHost:
     def run_until(self, end: float) -> None:
         while True:
             due = self._events[0][0] if self._events else inf
-            self.now = min(due, self._laggards.due, end)
+            self.now = min(due, self._outliers.due, end)
             if self.now == end:
                 return
             if self.now == due:
@@ -156,13 +156,13 @@ class SamplingHost:
         self._sync()
 
     def _review(self) -> None:
-        self._laggards.note(self._unread, self.now)
+        self._outliers.note(self._unread, self.now)
         self._unread = []
-        if self._laggards.review(self.now):
+        if self._outliers.review(self.now):
             self.call_at(self.now + _SYNC_SECONDS, self._sync)
 
     def _sync(self) -> None:
-        known = Knowledge(local=LocalNews(lagging=self._laggards.lagging, is_full=self._laggards.is_full))
+        known = Knowledge(local=LocalNews(lagging=self._outliers.lagging, is_full=self._outliers.is_full))
         self._states.adopt(at_once(self._states.deciding(known, self._states.decision, self.now)), self.now)
         state = self._table.refresh(lambda _: Reach.UP)
         for wanted in next(iter(state.services.values())):

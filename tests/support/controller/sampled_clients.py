@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
-from pyminuteman.controller.backends.watchers.laggards import Laggards
+from pyminuteman.controller.backends.watchers.outliers import Outliers
 from pyminuteman.host.second_chance.packets import Segment, SegmentKind
 from pyminuteman.vips.model import VIP, VIPKey
 from tests.support.controller.probing_host import WEB, Host, web
@@ -22,19 +22,19 @@ class Clients(Host):
 
     def __init__(self, *vips: VIP) -> None:
         super().__init__(*vips)
-        self.laggards, self.ports = Laggards(self.states), count(1000)
-        self.finds(is_full=self.laggards.is_full)
+        self.outliers, self.ports = Outliers(self.states), count(1000)
+        self.finds(is_full=self.outliers.is_full)
 
     def sees(self, *segments: Segment) -> None:
-        self.laggards.note(segments, self.now)
-        if self.laggards.review(self.now):
-            self.finds(lagging=self.laggards.lagging)
+        self.outliers.note(segments, self.now)
+        if self.outliers.review(self.now):
+            self.finds(lagging=self.outliers.lagging)
             self.decide()
 
     def wait(self, seconds: float) -> None:
         until = self.now + seconds
         while self.now < until:
-            self.run(min(until, self.laggards.due) - self.now)
+            self.run(min(until, self.outliers.due) - self.now)
             self.sees()
 
     def knock(self, number: int):

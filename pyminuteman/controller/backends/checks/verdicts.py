@@ -12,8 +12,8 @@
    that its check cannot confirm is withdrawn if another node objects, unless only the daemon has restarted and the
    check has a long rise. A new boot of the backend's host ends it too (:mod:`~pyminuteman.controller.backends.checks.reboots`).
 5. A node that heard no member does not publish a failure that its own network can explain, until it has found it again
-   (:mod:`~pyminuteman.controller.backends.grading.hearing`). New passes behind that VIP wait too, so a failover arrives in one
-   piece.
+   (:mod:`~pyminuteman.controller.backends.grading.isolation_check`). New passes behind that VIP wait too, so a failover
+   arrives in one piece.
 6. When a result goes with its node, it stays in effect until there is a new one, or the check has ended.
 7. The nodes that publish the claims of an absent node repeat these results for later nodes. Only their copies count.
 8. If the backend's own host makes a VIP's check, the other claimants leave the checking to it, unless they object to its pass.

@@ -1,6 +1,7 @@
 """Finds the failures that would cost open connections, and the backends that keep them while those are not believed. Pure.
 
-:mod:`~pyminuteman.controller.backends.grading.hearing` decides what is believed. Connections are at stake in three cases:
+:mod:`~pyminuteman.controller.backends.grading.isolation_check` decides what is believed. Connections are at stake in three
+cases:
 
 1. A host is dead.
 2. A backend is out, and its VIP then removes it: see :meth:`Cuts._is_removed`.
@@ -18,7 +19,7 @@ from dataclasses import replace
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.decision import CutDecision, HostDecision, Subject
 from pyminuteman.controller.backends.evidence.shared_results import Pair
-from pyminuteman.controller.backends.grading.hearing import Failure, Hearing
+from pyminuteman.controller.backends.grading.isolation_check import Failure, IsolationCheck
 from pyminuteman.controller.backends.knowledge import Knowledge
 from pyminuteman.controller.backends.probes.schedule import Probes
 from pyminuteman.controller.backends.probes.witnesses import Witnesses
@@ -36,7 +37,7 @@ class Cuts:
 
     def __init__(self, table: DesiredTable, probes: Probes, witnesses: Witnesses) -> None:
         self.uncut: Collection[Pair] = ()
-        self._hearing = Hearing(witnesses)
+        self._isolation_check = IsolationCheck(witnesses)
         self._table = table
         self._probes = probes
         self._were_out: set[Pair] = set()
@@ -68,7 +69,7 @@ class Cuts:
             else:
                 failures[pair] = self._of_backend(pair, known, grades[pair].trouble)
 
-        cuts = self._hearing.review(failures, known, grades, previous, now)
+        cuts = self._isolation_check.review(failures, known, grades, previous, now)
         self._note_told(shared, known, cuts)
         unsure = [pair for pair in removed if pair not in cuts.believed]
         return self._with_dead(cuts, hosts, unsure)

@@ -16,7 +16,7 @@ from pyminuteman.controller.backends.probes.gateway_check import GatewayCheck, g
 from pyminuteman.controller.backends.probes.schedule import Probe, Probes
 from pyminuteman.controller.backends.probes.witnesses import Routes
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.controller.backends.watchers.laggards import Laggards
+from pyminuteman.controller.backends.watchers.outliers import Outliers
 from pyminuteman.controller.backends.watchers.signs_of_life import SignOfLife
 from pyminuteman.health.checks import Check, HTTPCheck, TCPCheck
 from pyminuteman.health.results import Result
@@ -60,9 +60,9 @@ class Prober:
     """The probes of one table's backends. For use in one trio loop.
 
     Attributes:
-        laggards: Takes the samples of all network namespaces. Call :meth:`review_samples` after giving it some.
+        outliers: Takes the samples of all network namespaces. Call :meth:`review_samples` after giving it some.
         listeners: Called when a result may change a decision.
-        sample_readers: Called to give ``laggards`` the samples that are waiting.
+        sample_readers: Called to give ``outliers`` the samples that are waiting.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Prober:
         dice: Random | None = None,
     ) -> None:
         self.states = BackendStates(table, Probes(dice or Random()), routes)  # noqa: S311 - jitter
-        self.laggards = Laggards(self.states)
+        self.outliers = Outliers(self.states)
         self._reviewing = trio.CancelScope()
         self.listeners: list[Callable[[], object]] = []
         self.sample_readers: list[Callable[[], object]] = []
@@ -93,12 +93,12 @@ class Prober:
         self._tell(is_news=True)
 
     def review_samples(self) -> None:
-        self._tell(is_news=self.laggards.review(trio.current_time()))
-        self._reviewing.deadline = self.laggards.due
+        self._tell(is_news=self.outliers.review(trio.current_time()))
+        self._reviewing.deadline = self.outliers.due
 
     async def _review_when_due(self) -> NoReturn:
         while True:
-            with trio.move_on_at(self.laggards.due) as self._reviewing:
+            with trio.move_on_at(self.outliers.due) as self._reviewing:
                 await trio.sleep_forever()
             for read in self.sample_readers:  # or a connection that was answered a moment ago would look overdue
                 read()

@@ -30,7 +30,7 @@ async def test_checks_that_never_counted_take_nothing_out_while_they_end(monkeyp
         return None
 
     async def stand_in(*, is_wanted):
-        node.runner.controller.steering.stand_ins.are_wanted = is_wanted
+        node.runner.controller.steering.fallbacks.are_wanted = is_wanted
         node.runner.publish()
         await trio.sleep(8)
 

@@ -61,7 +61,7 @@ def is_compared(vip: VIP) -> bool:
     return are_interchangeable(vip.settings)
 
 
-class Laggards:
+class Outliers:
     """Turns reported packets into ``lagging``. ``due`` says when to call :meth:`review` if no packet is reported before."""
 
     def __init__(self, states: BackendStates) -> None:

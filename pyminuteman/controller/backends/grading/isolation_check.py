@@ -1,4 +1,4 @@
-"""Hearing, which decides whether a failure may cost open connections. Pure. Times are seconds of a monotonic clock.
+"""Decides whether a failure may cost open connections. Pure. Times are seconds of a monotonic clock.
 
 1. A failure is *believed* once an attempt has failed that began while this host's own link worked, and stays so until it ends.
    :mod:`~pyminuteman.controller.own_link` decides whether the link works. It uses the other members or, if none is alive, the
@@ -61,7 +61,7 @@ class _Belief(Enum):
 _NOT_BELIEVED: Final = (_Belief.DOUBTED, _Belief.UNFOUNDED)
 
 
-class Hearing:
+class IsolationCheck:
     """Decides what one host believes."""
 
     def __init__(self, witnesses: Witnesses) -> None:

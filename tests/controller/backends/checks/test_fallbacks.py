@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 
-from pyminuteman.controller.backends.checks.stand_ins import StandIns
+from pyminuteman.controller.backends.checks.fallbacks import FallbackChecks
 from pyminuteman.health.checks import CommandCheck, HTTPCheck
 from pyminuteman.health.kinds.exchanges import DNSCheck, StreamCheck
 from pyminuteman.health.monitor import Health, Target
@@ -20,9 +20,9 @@ KEY = BackendKey("127.0.0.1", 80)
 
 
 def counts(check, **health):
-    stand_ins = StandIns()
-    stand_ins.plan({KEY: Target(check)})
-    return KEY in stand_ins.counting({KEY: Health(healthy=False, confirmed=True, since=0, **health)})
+    fallbacks = FallbackChecks()
+    fallbacks.plan({KEY: Target(check)})
+    return KEY in fallbacks.counting({KEY: Health(healthy=False, confirmed=True, since=0, **health)})
 
 
 @pytest.mark.parametrize("has_passed", [False, True])

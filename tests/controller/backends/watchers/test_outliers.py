@@ -54,7 +54,7 @@ def test_a_trial_without_a_sample_ends_and_leaves_no_timer() -> None:
     host.wait(3 + TRIAL_SECONDS)
     assert host.out() == {}
     host.wait(100)
-    assert host.laggards.due == inf
+    assert host.outliers.due == inf
     host.connect(1)
     host.wait(0.9)
     assert host.out() == {}, "its streak was long ago, and this connection may yet be answered"
@@ -186,7 +186,7 @@ def test_at_most_half_are_passed_over(size: int) -> None:
     for number in range(1, size + 1):
         host.rounds(32, FIN, to=[number], pause=0.01)
         assert len(host.out()) <= size // 2
-    assert size == 1 or host.laggards.due < inf
+    assert size == 1 or host.outliers.due < inf
 
 
 def test_other_doubts_count_towards_the_half() -> None:
@@ -203,7 +203,7 @@ def test_the_only_backend_that_works_keeps_its_clients_from_the_backup() -> None
     host.fails(REFUSED, 2)
     host.wait(1)
     host.rounds(32, FIN, to=[1])
-    assert (host.out(), host.laggards.lagging) == ({2: "ejected", 3: "backup"}, {})
+    assert (host.out(), host.outliers.lagging) == ({2: "ejected", 3: "backup"}, {})
 
 
 @pytest.mark.parametrize(
@@ -231,7 +231,7 @@ def test_a_drained_backend_begins_anew() -> None:
     host.knows(operator=Adjustments(drained=frozenset({(None, key(1))})))
     host.wait(0.5)
     host.knows(operator=Adjustments())
-    assert (host.out(), place(1) in host.laggards.samples.histories) == ({}, False)
+    assert (host.out(), place(1) in host.outliers.samples.histories) == ({}, False)
 
 
 def test_a_backend_may_be_removed_while_it_lags() -> None:
@@ -239,14 +239,14 @@ def test_a_backend_may_be_removed_while_it_lags() -> None:
     host.rounds(3, FIN, to=[4])
     host.claim(web(3))
     host.wait(1)
-    assert (host.out(), host.laggards.lagging) == ({}, {})
+    assert (host.out(), host.outliers.lagging) == ({}, {})
 
 
 def test_connections_that_were_not_followed_are_no_evidence() -> None:
     host = warm()
     host.rounds(5, to=[1])
     host.knock(2)
-    host.laggards.samples.lose_track(host.now)
+    host.outliers.samples.lose_track(host.now)
     host.wait(5)
     assert (host.out(), host.probed) == ({}, [])
 
@@ -267,11 +267,11 @@ def test_memory_is_bounded(monkeypatch) -> None:
     monkeypatch.setattr(samples, "BACKENDS_MAX", 3)
     host = Clients(web())
     host.rounds(100)
-    assert list(host.laggards.samples.histories) == [place(2), place(3), place(4)]
+    assert list(host.outliers.samples.histories) == [place(2), place(3), place(4)]
     host.wait(700)
     host.rounds(100, to=[1])
-    assert [len(history.samples) for history in host.laggards.samples.histories.values()] == [samples.KEPT]
-    assert len(host.laggards.samples._waiting) == samples.KEPT
+    assert [len(history.samples) for history in host.outliers.samples.histories.values()] == [samples.KEPT]
+    assert len(host.outliers.samples._waiting) == samples.KEPT
 
 
 # A silent port
@@ -301,7 +301,7 @@ def test_one_lost_syn_takes_nothing_out() -> None:
     host = warm()
     host.knock(1)
     host.wait(2)
-    assert (host.out(), len(host.times(key(1))), host.laggards.due) == ({}, 1, inf)
+    assert (host.out(), len(host.times(key(1))), host.outliers.due) == ({}, 1, inf)
 
 
 @pytest.mark.parametrize("pause", [0.01, 0.1], ids=["before it is overdue", "after that"])
@@ -360,7 +360,7 @@ def test_a_distant_backend_gets_its_round_trips() -> None:
         host.sees(Segment(SYN_ACK, place(1), client))
     assert len(host.times(key(1))) == 1, "only the first was later than usual"
     assert host.states.probes.backends[key(1)].result is PASSED
-    assert not host.laggards.samples.is_lossy(place(1), host.now)
+    assert not host.outliers.samples.is_lossy(place(1), host.now)
 
 
 def test_a_syn_is_not_overdue_at_a_backend_that_is_new_or_not_watched() -> None:
@@ -385,7 +385,7 @@ def test_a_refused_datagram_removes_its_backend_for_a_growing_time() -> None:
     host.wait(9)
     assert host.weights(LOGS) == {2: 1}
     host.wait(200)
-    assert (host.out(LOGS), host.laggards.due) == ({}, inf)
+    assert (host.out(LOGS), host.outliers.due) == ({}, inf)
     host.refuses(1)
     host.wait(3)
     assert host.thresholds(LOGS) == {1: 1}, "that is a new outage"
@@ -402,4 +402,4 @@ def test_a_flow_moves_on_until_it_finds_the_last_server() -> None:
 def test_a_refusal_of_other_traffic_is_not_remembered() -> None:
     host = Clients(web())
     host.refuses(1, 9)
-    assert (host.out(), host.laggards.due) == ({}, inf)
+    assert (host.out(), host.outliers.due) == ({}, inf)

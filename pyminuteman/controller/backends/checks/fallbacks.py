@@ -13,7 +13,7 @@ from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.results import Result
 
 
-class StandIns:
+class FallbackChecks:
     """Those of one table.
 
     Attributes:
