@@ -73,8 +73,8 @@ class _Index:
         return listing
 
 
-class Rivals:
-    """Some claims on one VIP."""
+class LiveClaims:
+    """Claims on one VIP that may take the place of an absent node's claim."""
 
     def __init__(self, claims: Sequence[Claim], hosts: Hosts, index: _Index | None = None) -> None:
         self.claims = claims
@@ -92,11 +92,11 @@ class Rivals:
     def _have_one_setting(self) -> bool:
         return all(claim.vip.settings == self.settings for claim in self.claims)
 
-    def without(self, node: str) -> Rivals:
+    def without(self, node: str) -> LiveClaims:
         """The claims of all other nodes."""
         if node not in self._nodes:
             return self
-        return Rivals([claim for claim in self.claims if claim.node != node], self._hosts, self._index)
+        return LiveClaims([claim for claim in self.claims if claim.node != node], self._hosts, self._index)
 
     def leave_of(self, orphan: Claim, *, is_written: bool) -> Claim | None:
         """What stays of an orphan beside them; the same object if all of it does."""
