@@ -155,7 +155,7 @@ class Export:
         self.address = address
         self.verdict = EXPORTED if was_exported else STARTING
         self._rng = rng
-        self._witness: Question | None = None
+        self._answered_last: Question | None = None
         """The backend whose answer has shown that the address works, unless a fault has been found since."""
         self._have_accepted: set[ServiceKey] = set()
         self._faulty_since = inf
@@ -171,13 +171,13 @@ class Export:
 
     def questions(self, services: Sequence[ServiceInUse]) -> list[Question]:
         """The backends to ask now, the most promising first. It is empty if nothing is in doubt, or none is in use."""
-        is_proved = any(self._witness in service.backends for service in services)
+        is_proved = any(self._answered_last in service.backends for service in services)
         if is_proved and not any(service.is_troubled for service in services):
             return []
         ranks: dict[Question, tuple[bool, bool, float]] = {}
         for service in services:
             for question in service.backends:
-                ranks[question] = question != self._witness, service.fails_open, self._rng.random()
+                ranks[question] = question != self._answered_last, service.fails_open, self._rng.random()
         spares = [question for service in services for question in service.spares]
         self._rng.shuffle(spares)
         return sorted(ranks, key=ranks.__getitem__)[:_ASKED_MAX] + spares[:_SPARES_ASKED_MAX]
@@ -193,7 +193,7 @@ class Export:
         self._have_accepted.update(question.service for question, answer in answers.items() if answer is Answer.ACCEPTS)
         for question, answer in answers.items():
             if self._shows_that_it_works(question, answer, services):
-                self._witness = question
+                self._answered_last = question
                 return EXPORTED
         return None if Answer.UNKNOWN in answers.values() else NO_ANSWER
 
@@ -213,7 +213,7 @@ class Export:
         if verdict.state is ExportState.EXPORTED:
             self.verdict, self._faulty_since = verdict, inf
             return
-        self._witness, self._faulty_since = None, min(self._faulty_since, began)
+        self._answered_last, self._faulty_since = None, min(self._faulty_since, began)
         if self.is_exported and verdict.state.is_fault and now - self._faulty_since < _PATIENCE_SECONDS:
             return
         self.verdict = verdict
