@@ -43,7 +43,7 @@ class DaemonClient:
     """
 
     def __init__(self, path: Path | str = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0, source: str = "") -> None:
-        self._path, self._timeout_seconds, self._source = Path(path), timeout_seconds, OwnSource(source)
+        self._path, self._source = Path(path), OwnSource(source)
         self._channels = Channels(self._path, timeout_seconds)
 
     def __enter__(self) -> Self:

@@ -1,6 +1,6 @@
 """Notifies the service manager (ready, reloading, stopping, watchdog) by sd_notify(3)'s protocol, without libsystemd.
 
-Nothing here raises or blocks. Failed sends are counted, and the last state and status are retried until delivered.
+Nothing here raises or blocks. The last state and status are retried until delivered.
 
 Watchdog pings come from the event loop. trio runs every runnable task once before any runs again, so a ping shows that all
 tasks get their turn; a blocked loop sends none, and the daemon is restarted.
@@ -13,6 +13,7 @@ import socket
 import time
 from array import array
 from collections.abc import MutableMapping, Sequence
+from contextlib import suppress
 from typing import Final, Self
 
 import trio
@@ -36,18 +37,10 @@ class Notifier:
     Args:
         address: A path, or ``@`` and the name of an abstract socket; empty: there is no manager.
         watchdog_seconds: The manager's watchdog timeout; 0 for none.
-
-    Attributes:
-        sent: Messages delivered.
-        failures: Messages not delivered.
-        problem: The last error; empty after a success.
     """
 
     def __init__(self, address: str = "", watchdog_seconds: float = 0.0) -> None:
         self.watchdog_seconds: Final = watchdog_seconds
-        self.sent = 0
-        self.failures = 0
-        self.problem = ""
         self._address: str | bytes = ""
         self._socket: socket.socket | None = None
         self._state: list[str] = []
@@ -59,14 +52,11 @@ class Notifier:
     def _open(self, address: str) -> None:
         raw = os.fsencode(address)
         if address[0] not in "/@" or len(raw) < 2 or len(raw) > _MAX_PATH_BYTES:  # noqa: PLR2004 - a sign and a name
-            self._failed(f"{address!r} is neither the path nor the @name of a unix socket")
-            return
+            return  # it is neither the path nor the @name of a unix socket
         # An abstract name begins with a NUL, which an environment cannot hold; hence the @.
         self._address = b"\0" + raw[1:] if address[0] == "@" else raw
-        try:
+        with suppress(OSError):
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
-        except OSError as error:
-            self._failed(str(error))
 
     @classmethod
     def from_environment(cls, environment: MutableMapping[str, str] = os.environ) -> Self:
@@ -142,16 +132,9 @@ class Notifier:
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors))] if descriptors else []
         try:
             self._socket.sendmsg(["\n".join(lines).encode("utf-8", "replace")], rights, 0, self._address)
-        except OSError as error:  # its queue is full, or it is gone, perhaps only re-executing
-            self._failed(str(error))
+        except OSError:  # its queue is full, or it is gone, perhaps only re-executing
             return
-        self.sent += 1
-        self.problem = ""
         self._state, self._sent_status = [], self._status
-
-    def _failed(self, why: str) -> None:
-        self.failures += 1
-        self.problem = why
 
 
 def _line(text: str) -> str:

@@ -61,6 +61,17 @@ def notifier(manager: Manager, address: str) -> Iterator[Notifier]:  # noqa: ARG
     made.close()
 
 
+async def at_least(count: int, manager: Manager) -> list[dict[str, str]]:
+    messages: list[dict[str, str]] = []
+
+    def have_arrived() -> bool:
+        messages.extend(manager.heard())
+        return len(messages) >= count
+
+    await until_async(have_arrived)
+    return messages
+
+
 def test_lifecycle_states_reach_the_service_manager(manager: Manager, notifier: Notifier) -> None:
     notifier.ready("3 services")
     before = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
@@ -74,7 +85,6 @@ def test_lifecycle_states_reach_the_service_manager(manager: Manager, notifier: 
     assert reload.keys() == {"RELOADING", "MONOTONIC_USEC"}
     assert before <= int(reload["MONOTONIC_USEC"]) <= after
     assert rest == [{"READY": "1"}, {"STATUS": "4 services"}, {"STOPPING": "1", "STATUS": "leaving"}]
-    assert (notifier.sent, notifier.failures) == (5, 0)
 
 
 def test_a_status_is_one_line_and_is_sent_once(manager: Manager, notifier: Notifier) -> None:
@@ -123,8 +133,6 @@ async def test_without_a_manager_nothing_happens_and_nothing_fails(address: str)
     notifier.stopping()
     with trio.move_on_after(0.05):
         await notifier.keep()
-    assert notifier.sent == 0
-    assert bool(notifier.problem) == bool(address)
     notifier.close()
     notifier.ready()
 
@@ -135,25 +143,20 @@ async def test_undelivered_states_are_retried(manager: Manager, notifier: Notifi
     notifier.ready("up")
     notifier.reloading()
     notifier.ready()
-    assert (notifier.sent, notifier.failures) == (0, 3)
-    assert "unavailable" in notifier.problem
-    assert {"FILLER": "1"} in manager.heard()
+    assert all(message == {"FILLER": "1"} for message in manager.heard())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(notifier.keep)
-        await until_async(lambda: notifier.sent >= 2)
+        first, second, *_ = await at_least(2, manager)
         nursery.cancel_scope.cancel()
-    first, second, *_ = manager.heard()
     assert first == {"READY": "1", "STATUS": "up", "WATCHDOG": "1"}
     assert second == {"WATCHDOG": "1"}
-    assert notifier.problem == ""
 
 
 @pytest.mark.trio
 async def test_a_loop_that_does_not_turn_does_not_beat(manager: Manager, notifier: Notifier) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(notifier.keep)
-        await until_async(lambda: notifier.sent >= 3)
-        assert manager.heard() == [{"WATCHDOG": "1"}] * notifier.sent
+        assert all(message == {"WATCHDOG": "1"} for message in await at_least(3, manager))
         time.sleep(0.4)  # noqa: ASYNC251 - four times what the manager waits
         assert manager.heard() == []
         await until_async(manager.heard)

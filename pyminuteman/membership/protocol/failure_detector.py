@@ -158,7 +158,6 @@ class Watch:
         """Whether helpers were asked in this confirmation."""
         self.is_precaution = False
         """Whether this confirmation began only because another neighbour is silent."""
-        self.cleared = 0
         self.probe = 0
         self.unsure = True
         """Whether the peer may not know the link. Our heartbeats carry our identity until it sends one."""
@@ -278,7 +277,6 @@ class FailureDetector:
 
     def _clear(self, watch: Watch) -> None:
         watch.confirming_until = 0.0
-        watch.cleared += 1
         if not watch.is_precaution:
             self.false_alarms += 1
 

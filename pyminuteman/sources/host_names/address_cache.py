@@ -65,10 +65,6 @@ class HostAddresses:
     """A cache of resolved host names. ``deadline_seconds`` limits each call of :meth:`look_up` as a whole.
 
     ``interpret`` gets a name and the resolver's addresses, and returns those that count.
-
-    Attributes:
-        failures: The number of lookups that found no address.
-        several: The number of lookups that found more than one.
     """
 
     def __init__(self, deadline_seconds: float = 5.0, interpret: _Interpret = lambda _name, found: found) -> None:
@@ -81,8 +77,6 @@ class HostAddresses:
         # Stuck lookups must not take the threads of the daemon's other work, nor those of the names that resolve.
         self._threads = trio.CapacityLimiter(_THREADS)
         self._threads_of_failing = trio.CapacityLimiter(_THREADS_OF_FAILING)
-        self.failures = 0
-        self.several = 0
 
     def want(self, names: Iterable[str], saved: Callable[[str], tuple[str, ...]] = lambda _name: ()) -> None:
         """Set the names to keep, and forget all others. A new name begins with the addresses that ``saved`` returns."""
@@ -155,8 +149,6 @@ class HostAddresses:
                 answer = await _ask(name, before, threads, self._interpret)
                 nursery.cancel_scope.cancel()
         finally:
-            self.failures += bool(answer.failure)
-            self.several += not answer.failure and len(answer.addresses) > 1
             known.due = trio.current_time() + retry_seconds if answer.failure else began + again_seconds
             self._note(known, answer)
 

@@ -297,7 +297,7 @@ def test_any_message_clears_a_confirmation_and_counts_a_false_alarm() -> None:
     _, now = setting.begin()
     setting.detector.heard(setting.watch().peer, now + 0.01)
     assert not setting.detector.is_doubtful(node_id(1))
-    assert (setting.detector.confirmations, setting.detector.false_alarms, setting.watch().cleared) == (1, 1, 1)
+    assert (setting.detector.confirmations, setting.detector.false_alarms) == (1, 1)
     assert timers(setting.judge(now + 0.02)) == {setting.deadline(): pytest.approx(now + 0.01 + OVERDUE)}
 
 

@@ -93,7 +93,6 @@ async def test_of_several_addresses_the_same_one_counts_in_whatever_order(autoju
     resolver = Resolver(monkeypatch, {"a": ["fd00::1", "10.0.0.2", "10.0.0.10"], "b": ["fe80::1%eth0", "fd00::2"], "c": []})
     hosts = HostAddresses()
     assert await hosts.look_up(["a", "b", "c", "a"]) == {"a": "10.0.0.2", "b": "fd00::2"}
-    assert (hosts.several, hosts.failures) == (1, 1)
     resolver.names["a"].reverse()
     autojump_clock.jump(61)
     assert await hosts.look_up(["a"]) == {"a": "10.0.0.2"}
