@@ -79,13 +79,14 @@ class User:
         return cls(entry.pw_name, entry.pw_uid, gid, tuple(os.getgrouplist(entry.pw_name, gid)))
 
 
-def drop(keep: Collection[Capability], user: User | None = None, *, hand_on: bool = True) -> Privileges:
+def drop(keep: Collection[Capability], user: User | None = None) -> Privileges:
     """Permanently drop all other capabilities, and return the result. Call it while the process has one thread.
+
+    Child programs inherit the capabilities that are kept, through the ambient set.
 
     Args:
         keep: See :func:`needed`.
         user: The user to switch to, if any. A process that stays root also loses access to other users' files.
-        hand_on: Whether child programs inherit the capabilities (the ambient set; root's children always do).
 
     Raises:
         RightsMissing: A capability in ``keep`` is missing, there are other threads, or the kernel refused.
@@ -102,13 +103,13 @@ def drop(keep: Collection[Capability], user: User | None = None, *, hand_on: boo
         hint = "run it as root, or by a unit with AmbientCapabilities="
         raise RightsMissing(f"the process has no {names}: {hint}{' '.join(missing)}")
     try:
-        _drop(before, wanted, wanted if hand_on else 0, user)
+        _drop(before, wanted, user)
     except OSError as error:
         raise RightsMissing(error.strerror) from error
-    return _checked(wanted, wanted if hand_on else 0, user)
+    return _checked(wanted, user)
 
 
-def _drop(before: Privileges, wanted: int, ambient: int, user: User | None) -> None:
+def _drop(before: Privileges, wanted: int, user: User | None) -> None:
     # Skip steps already in effect, so a hardened systemd unit sees no system call that its filter forbids.
     if before.may(Capability.SETPCAP):
         capabilities.drop_from_bounding(before.bounding & ~wanted)
@@ -118,7 +119,7 @@ def _drop(before: Privileges, wanted: int, ambient: int, user: User | None) -> N
     if (now.effective, now.permitted, now.inheritable) != (wanted, wanted, wanted):
         capabilities.set_capabilities(wanted, wanted, wanted)
         now = Privileges.now()
-    capabilities.set_ambient(now.ambient, ambient)
+    capabilities.set_ambient(now.ambient, wanted)
     if not now.no_new_privs:
         capabilities.set_no_new_privs()
 
@@ -136,10 +137,10 @@ def _become(user: User) -> None:
     capabilities.keep_capabilities(keep=False)
 
 
-def _checked(wanted: int, ambient: int, user: User | None) -> Privileges:
+def _checked(wanted: int, user: User | None) -> Privileges:
     now = Privileges.now()
-    sets = (now.effective, now.permitted, now.inheritable)
+    sets = (now.effective, now.permitted, now.inheritable, now.ambient)
     is_user = user is None or (now.uid, now.gid) == (user.uid, user.gid)
-    if set(sets) != {wanted} or now.ambient != ambient or not now.no_new_privs or not is_user:
+    if set(sets) != {wanted} or not now.no_new_privs or not is_user:
         raise RightsMissing(f"privileges were not dropped as requested: {now}")
     return now

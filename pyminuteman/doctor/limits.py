@@ -151,13 +151,11 @@ def _neighbours() -> int:
         raise HostSetupError("neighbours", f"the table of neighbours cannot be read: {error.strerror}") from error
 
 
-def check_descriptors(pid: int | None = None) -> Finding:
-    """Check the open file limit of ``pid``, or of a daemon started from this process."""
-    if pid is None:
-        limit, who = resource.getrlimit(resource.RLIMIT_NOFILE)[1], "a daemon that is started here"  # the hard limit
-    else:
-        limit, who = resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], f"process {pid}"
-    what = f"{who} may open files {'without limit' if limit == resource.RLIM_INFINITY else f'up to {limit}'}"
+def check_descriptors() -> Finding:
+    """Check the open file limit of a daemon started from this process."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]  # the hard limit
+    how_many = "without limit" if limit == resource.RLIM_INFINITY else f"up to {limit}"
+    what = f"a daemon that is started here may open files {how_many}"
     if limit != resource.RLIM_INFINITY and limit < DESCRIPTORS_LEAST:
         fix = "LimitNOFILE=65536 in the service's unit; or, as root, ulimit -n 65536"
         return Finding("limits.descriptors", Severity.WARNING, what, _WHY_DESCRIPTORS, fix)

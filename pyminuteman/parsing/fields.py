@@ -114,10 +114,10 @@ def number(row: Mapping[str, Any], name: str, place: Place, allowed: tuple[int, 
     return parsed
 
 
-def seconds(row: Mapping[str, Any], name: str, place: Place, maximum: int, default: float = 0.0) -> float:
+def seconds(row: Mapping[str, Any], name: str, place: Place, maximum: int) -> float:
     """Read a duration of 0 to ``maximum`` seconds."""
     value = row.get(name)
-    parsed = default if value is None else typed.seconds(value)
+    parsed = 0.0 if value is None else typed.seconds(value)
     if parsed is None or not 0 <= parsed <= maximum:
         raise Invalid(
             (*place, name), f'{name} {short(value)} is not a time from 0 to {maximum} seconds, such as 30, "30s" or "5m"'

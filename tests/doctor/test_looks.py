@@ -174,18 +174,11 @@ def test_the_neighbour_table(monkeypatch: pytest.MonkeyPatch) -> None:
     assert check_neighbours(0).severity == INFO
 
 
-def test_descriptors_of_a_process() -> None:
-    with subprocess.Popen([tool("sleep"), "600"]) as process:
-        try:
-            for most, severity in ((1024, WARNING), (4096, OK)):
-                resource.prlimit(process.pid, resource.RLIMIT_NOFILE, (most, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-                found = check_descriptors(process.pid)
-                assert (found.severity, f"up to {most}" in found.what) == (severity, True)
-        finally:
-            process.kill()
-    assert f"up to {resource.getrlimit(resource.RLIMIT_NOFILE)[1]}" in check_descriptors().what, (
-        "a daemon takes all that it may"
-    )
+@pytest.mark.parametrize(("most", "severity"), [(1024, WARNING), (4096, OK)])
+def test_descriptors_of_a_daemon(monkeypatch, most: int, severity: Severity) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _resource: (256, most))
+    found = check_descriptors()
+    assert (found.severity, f"up to {most}" in found.what) == (severity, True), "a daemon takes all that it may"
 
 
 # -- network settings --------------------------------------------------------------------------------------------------

@@ -122,15 +122,14 @@ def test_root_retains_only_the_kept_capabilities() -> None:
     assert in_a_child(work) == [0, [NET_ADMIN] * 5, NET_ADMIN, True]
 
 
-def test_children_have_the_capability_only_if_it_is_passed_on() -> None:
-    def work(*, hand_on: bool) -> list[object]:
-        now = drop(needed(), NOBODY, hand_on=hand_on)
+def test_children_have_the_capability() -> None:
+    def work() -> list[object]:
+        now = drop(needed(), NOBODY)
         text = subprocess.run(["/bin/cat", "/proc/self/status"], capture_output=True, text=True, check=True).stdout
         effective = next(line.split()[1] for line in text.splitlines() if line.startswith("CapEff:"))
         return [now.effective, now.ambient, int(effective, 16)]
 
-    assert in_a_child(lambda: work(hand_on=True)) == [NET_ADMIN] * 3
-    assert in_a_child(lambda: work(hand_on=False)) == [NET_ADMIN, 0, 0]
+    assert in_a_child(work) == [NET_ADMIN] * 3
 
 
 @pytest.mark.parametrize("user", [NOBODY, None])

@@ -33,17 +33,17 @@ def rates(before: Counters | None, after: Counters, seconds: float) -> dict[str,
     return {name: (new - old if new >= old else new) / seconds for name, old, new in pairs}
 
 
-def _counters(table: Table | None, key: ServiceKey) -> Counters | None:
-    service = table.get(key) if table else None
+def _counters(table: Table, key: ServiceKey) -> Counters | None:
+    service = table.get(key)
     return service.counters if service else None
 
 
-def _destination_counters(table: Table | None, key: ServiceKey) -> dict[bytes, Counters]:
-    service = table.get(key) if table else None
+def _destination_counters(table: Table, key: ServiceKey) -> dict[bytes, Counters]:
+    service = table.get(key)
     return {row.key: stats.counters for row, stats in service.destinations.items()} if service else {}
 
 
-def busiest(before: Table | None, after: Table, seconds: float) -> list[ServiceStatistics]:
+def busiest(before: Table, after: Table, seconds: float) -> list[ServiceStatistics]:
     """Services, those with the most new connections (then bytes) first."""
 
     def order(service: ServiceStatistics) -> tuple[float, float]:
@@ -63,7 +63,7 @@ def short(number: float) -> str:
     return f"{number:.0f}{unit}" if round(number, 1) >= 100 else f"{number:.1f}{unit}"  # noqa: PLR2004 - see above
 
 
-def format_sample(before: Table | None, after: Table, seconds: float, *, busiest_first: bool = False) -> Iterator[str]:
+def format_sample(before: Table, after: Table, seconds: float, *, busiest_first: bool = False) -> Iterator[str]:
     """Yield the header lines, then each service with its destinations."""
     services = busiest(before, after, seconds) if busiest_first else list(after.values())
     rows: list[tuple[str, Sequence[object]]] = [("Prot LocalAddress:Port", list(_COLUMNS)), ("  -> RemoteAddress:Port", ())]
@@ -87,7 +87,7 @@ def _rates(per_second: dict[str, float] | None) -> list[str]:
     return ["-" if per_second is None else short(per_second[name]) for name in _FIELDS]
 
 
-def plain_sample(before: Table | None, after: Table, seconds: float, time: str) -> dict[str, Any]:
+def plain_sample(before: Table, after: Table, seconds: float, time: str) -> dict[str, Any]:
     """One sample for JSON output."""
     services = []
     for key, service in after.items():

@@ -105,13 +105,8 @@ class NameServer:
 
 
 @asynccontextmanager
-async def open_names(
-    bind: Endpoint | None, zone: str, emit: Emit, *, forward: bool = False
-) -> AsyncIterator[NameServer | None]:
-    """Run a :class:`NameServer` in the background; yield None if ``bind`` is None."""
-    if bind is None:
-        yield None
-        return
+async def open_names(bind: Endpoint, zone: str, emit: Emit, *, forward: bool = False) -> AsyncIterator[NameServer]:
+    """Run a :class:`NameServer` in the background."""
     server = NameServer(bind, zone, emit, forward=forward)
     async with open_background() as nursery:
         await nursery.start(server.run)

@@ -27,19 +27,17 @@ _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 class Servers:
     """Clients of redundant servers, with failover. An async context manager.
 
-    ``key`` names the option that the URLs came from, for errors.
-
     Raises:
         ConfigurationError: There is no URL, or one is invalid or repeated.
     """
 
-    def __init__(self, urls: Sequence[str], options: HttpOptions, *, key: str = "url") -> None:
+    def __init__(self, urls: Sequence[str], options: HttpOptions) -> None:
         if not urls:
-            raise ConfigurationError(None, key, "is missing: at least one URL such as http://127.0.0.1:5051")
+            raise ConfigurationError(None, "url", "is missing: at least one URL such as http://127.0.0.1:5051")
         self._clients = [HttpClient(url, options) for url in urls]
         self._places = [_place(client.base_url, "") for client in self._clients]
         if len(set(self._places)) < len(self._places):
-            raise ConfigurationError(None, key, "names one server twice")
+            raise ConfigurationError(None, "url", "names one server twice")
         self._at = 0
         self._stack = AsyncExitStack()
 

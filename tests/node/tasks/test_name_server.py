@@ -72,7 +72,6 @@ async def test_an_overlong_dns_name_is_reported_once_and_blocks_no_other() -> No
         port = free.getsockname()[1]
     long = ".".join(["x" * 60] * 4)
     async with open_names(Endpoint(ADDRESS, port), "l4lb.example", emit) as names:
-        assert names is not None
         for _ in range(2):
             names.publish(DesiredState(names={"foo.marathon": NameRecord(("11.0.0.1",)), long: NameRecord(("11.0.0.2",))}))
         assert await _asked("foo.marathon.l4lb.example", port) == ["11.0.0.1"]
@@ -90,7 +89,6 @@ async def test_names_are_in_the_zone_that_every_daemon_has_and_in_the_configured
         free.bind((ADDRESS, 0))
         port = free.getsockname()[1]
     async with open_names(Endpoint(ADDRESS, port), "l4lb.minuteman", lambda *_: None) as names:
-        assert names is not None
         names.publish(DesiredState(names={"foo.marathon": NameRecord(("11.0.0.1",))}))
         for zone in ("l4lb.minuteman.internal", "l4lb.minuteman"):
             assert await _asked(f"foo.marathon.{zone}", port) == ["11.0.0.1"]
@@ -107,7 +105,6 @@ async def test_an_address_that_is_not_there_yet_is_retried_without_blocking(monk
         async with open_names(
             Endpoint(ADDRESS, port), "l4lb.example", lambda kind, text, _: told.append((kind, text))
         ) as names:
-            assert names is not None
             names.publish(DesiredState(names={"foo": NameRecord(("11.0.0.1",))}))
             assert [kind for kind, _ in told] == ["host"]
             assert "Cannot assign requested address" in told[0][1]
@@ -123,12 +120,6 @@ async def test_an_address_that_is_not_there_yet_is_retried_without_blocking(monk
 
 
 @pytest.mark.trio
-async def test_without_a_dns_bind_no_names_are_served() -> None:
-    async with open_names(None, "l4lb.minuteman", lambda *_: None) as names:
-        assert names is None
-
-
-@pytest.mark.trio
 @pytest.mark.long
 async def test_a_resolver_that_forwards_the_zone_and_validates_has_the_names(tmp_path: Path) -> None:
     """unbound, with the line that docs/names.md gives for it."""
@@ -141,7 +132,6 @@ async def test_a_resolver_that_forwards_the_zone_and_validates_has_the_names(tmp
     config = tmp_path / "unbound.conf"
     config.write_text(UNBOUND.format(address=ADDRESS, at=at, port=port, exempted=exempted, directory=tmp_path))
     async with open_names(Endpoint(ADDRESS, port), "l4lb.minuteman.internal", lambda *_: None) as names:
-        assert names is not None
         names.publish(DesiredState(names={"foo.marathon": NameRecord(("11.0.0.1",))}))
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(trio.run_process, [tool("unbound"), "-d", "-c", config], stderr=subprocess.DEVNULL))
