@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from pyminuteman._util.strings import abbreviate
-from pyminuteman.addresses import NodeId
+from pyminuteman.addresses import NodeId, format_endpoint
 from pyminuteman.controller.floating.fitness import why_hand_over
 from pyminuteman.controller.floating.peers import PREFIX, Peer, Peers
 from pyminuteman.kv.store import Entry
@@ -138,7 +138,7 @@ def problems(view: View) -> Iterator[tuple[str, str]]:
     if view.wrong_answerer is not None:
         yield "answers", _answers(view, view.wrong_answerer.name)
     if not view.has_vip:
-        yield "no vip", f"no node holds {address}, because no VIP has it. Add one, such as tcp://{_bracketed(address)}:80"
+        yield "no vip", f"no node holds {address}, because no VIP has it. Add one, such as tcp://{format_endpoint(address, 80)}"
         return
     if len(view.claimants) > 1:
         names = abbreviate(sorted(peer.name for peer in view.claimants))
@@ -196,7 +196,3 @@ def _cut_off(view: View) -> str:
         )
     nobody = "nobody" if view.gateway is None else f"nobody, not even the gateway {view.gateway}"
     return f"this node cannot watch {view.address}: on {view.device} it hears {nobody}. Check the link and the switch's port"
-
-
-def _bracketed(address: str) -> str:
-    return f"[{address}]" if ":" in address else address

@@ -239,11 +239,7 @@ class BulkExchange:
         try:
             with trio.fail_after(_HANDSHAKE_SECONDS):
                 await stream.send_all(session.client_hello())
-                while not session.ready:
-                    data = await stream.receive_some(_CHUNK_BYTES)
-                    if not data:
-                        raise trio.BrokenResourceError("closed before its hello")
-                    session.feed(bytes(data))
+                await self._handshake(stream, session)
             while outbox.payloads:
                 payload = outbox.payloads[0]
                 with trio.fail_after(_SEND_SECONDS):
