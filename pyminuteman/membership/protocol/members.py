@@ -160,13 +160,17 @@ class Members:
             self._judging_from = now + self._config.orphan_grace_seconds
             self._judging_unheard_from = now + _ROUNDS_OF_HEALING * max(1.0, self._config.heal_interval_seconds)
 
-    def mark_reachable(self, record: Record, now: float) -> list[Step]:
-        state = self._states.get(record.id)
+    def _stop_judging(self, node: NodeId, now: float) -> _State:
+        state = self._states.get(node)
         if state is None:
-            state = self._states[record.id] = _State(now)
-        self._unreachable.pop(record.id, None)
-        self._lost_together.pop(record.id, None)
-        self._waiting.pop(record.id, None)
+            state = self._states[node] = _State(now)
+        self._unreachable.pop(node, None)
+        self._lost_together.pop(node, None)
+        self._waiting.pop(node, None)
+        return state
+
+    def mark_reachable(self, record: Record, now: float) -> list[Step]:
+        state = self._stop_judging(record.id, now)
         self._mark(state, reachable=True)
         if state.status is MemberStatus.LEFT or (state.announced and state.status is MemberStatus.ALIVE):
             return []
@@ -276,12 +280,7 @@ class Members:
         return Notify(MemberDown(record))
 
     def left(self, record: Record, now: float) -> list[Step]:
-        state = self._states.get(record.id)
-        if state is None:
-            state = self._states[record.id] = _State(now)
-        self._unreachable.pop(record.id, None)
-        self._lost_together.pop(record.id, None)
-        self._waiting.pop(record.id, None)
+        state = self._stop_judging(record.id, now)
         if state.status is MemberStatus.LEFT:
             return []
         announced = state.announced and not self.has_live_twin(record)
