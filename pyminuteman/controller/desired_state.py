@@ -7,7 +7,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Final
 
-from pyminuteman._util.pieces import Pieces, at_once
+from pyminuteman._util.pieces import Pieces
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.kernel.intentions import Author
 from pyminuteman.ipvs import ServiceKey
@@ -24,7 +24,7 @@ _NOTHING: Final = Judgement()
 class DesiredStateBuilder:
     """An incremental builder: it recomputes only what a change affects, and the order of changes does not matter.
 
-    The caller fills ``claims``. ``state`` and ``authors`` are the results of the last :meth:`refresh`, and ``policy`` and
+    The caller fills ``claims``. ``state`` and ``authors`` are the results of the last :meth:`refreshing`, and ``policy`` and
     ``hosts`` are as last set.
     """
 
@@ -62,7 +62,7 @@ class DesiredStateBuilder:
         self.hosts = now
 
     def judge_changes(self) -> Pieces[None]:
-        """Apply the policy to changed claims. :meth:`refresh` does so too; call this if ``table`` is needed earlier."""
+        """Apply the policy to changed claims. :meth:`refreshing` does so too; call this if ``table`` is needed earlier."""
         moved, self._moved = self._moved, set()
         for place in self.claims.places() if moved else ():
             if any(self.policy.depends_on_hosts(claim, moved) for claim in self.claims.claims_at(place)):
@@ -110,9 +110,6 @@ class DesiredStateBuilder:
         """The refusals that are new since the last call."""
         fresh, self._fresh_refusals = self._fresh_refusals, []
         return fresh
-
-    def refresh(self, reach: Mapping[str, Reach]) -> DesiredState:
-        return at_once(self.refreshing(reach))
 
     def refreshing(self, reach: Mapping[str, Reach], settle_names: Callable[[], object] = tuple) -> Pieces[DesiredState]:
         """Compute the desired state; the same object as last time if nothing changed.

@@ -72,7 +72,7 @@ class Host:
                 if not key.startswith(PREFIX):
                     self.builder.claims.update(ME, key, value)
             self.stored = self.own.published.entries
-        resolutions = self.builder.refresh({}).resolutions
+        resolutions = at_once(self.builder.refreshing({})).resolutions
         return served(*(resolution.vip for resolution in resolutions.values()))
 
     def checks(self) -> dict[VIPKey, HealthCheck | None]:

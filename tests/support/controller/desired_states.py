@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.ipvs import Scope, ServiceKey
@@ -20,7 +21,7 @@ def state(*vips: VIP) -> DesiredState:
     view = DesiredStateBuilder(ClaimTable(), DesiredTable(), OPEN)
     for key, value in encode([Claim(vip, "file") for vip in vips]).items():
         view.claims.update(node(1), key, value)
-    return view.refresh({})
+    return at_once(view.refreshing({}))
 
 
 def vip(count: int, host: str = "11.0.0.1", drain_seconds: float = 0.0) -> VIP:
