@@ -1,4 +1,4 @@
-"""What the controller returns to the loop that runs it: what to publish, and what to sync. Pure."""
+"""What the controller has the loop publish. Pure."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ from pyminuteman.controller.backends.evidence import shared_results
 from pyminuteman.controller.claims import absences, delegation, edits, entries, kept_addresses, yielding
 from pyminuteman.controller.claims.own import ClaimEntries
 from pyminuteman.controller.floating import peers
-from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.operators import drain_reports, removals
-from pyminuteman.vips.table.desired import DesiredState
 
 PUBLISHED: Final = (
     *entries.PREFIXES,
@@ -49,17 +47,3 @@ class Publication(NamedTuple):
     results: dict[str, bytes]
     held: dict[str, bytes]
     must_decide: bool
-
-
-class Sync(NamedTuple):
-    """What a node's kernels should hold.
-
-    Attributes:
-        state: The services and their backends.
-        intentions: Which removals are meant.
-        must_publish: Whether this decision has changed the entries to publish, or the checks to run.
-    """
-
-    state: DesiredState
-    intentions: Intentions
-    must_publish: bool

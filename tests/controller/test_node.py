@@ -296,4 +296,4 @@ async def test_a_node_that_was_forgotten_removes_that_mark_and_old_marks_go(tmp_
         await forgotten.forget(one.node.store, old, at=5.0)
         for node in (new, two.node.membership.me.id):
             await forgotten.forget(one.node.store, node, at=1e9)
-        await until_async(lambda: forgotten.read_forgotten(one.node.store.shared(forgotten.PREFIX)) == {new})
+        await until_async(lambda: forgotten.nodes_named(one.node.store.shared(forgotten.PREFIX)) == {new})

@@ -40,14 +40,14 @@ def _backends(monkeypatch):
 
 
 async def test_no_decision_sees_a_part_of_a_load(monkeypatch):
-    sizes, decide = set(), Controller.decide
+    sizes, decide = set(), Controller.look
 
     def noting(controller, *words):
         result = yield from decide(controller, *words)
-        sizes.add(len(result[0].resolutions))
+        sizes.add(len(result.resolutions))
         return result
 
-    monkeypatch.setattr(Controller, "decide", noting)
+    monkeypatch.setattr(Controller, "look", noting)
     async with open_node(kernel=FakeKernel(real_checks=True)) as node:
         await node.set_vips(VIPS)
     assert sizes - {0} == {len(VIPS)}
@@ -73,16 +73,16 @@ async def test_a_failure_does_not_wait_for_the_verdicts_of_the_others():
 
 
 async def test_a_vip_never_lacks_backends_while_all_are_replaced_and_other_keys_change(monkeypatch):
-    sizes, decide = set(), Controller.decide
+    sizes, decide = set(), Controller.look
 
     def noting(controller, *words):
         result = yield from decide(controller, *words)
-        sizes.update(len(resolution.vip.backends) for resolution in result[0].resolutions.values())
+        sizes.update(len(resolution.vip.backends) for resolution in result.resolutions.values())
         return result
 
     async with open_node(kernel=FakeKernel()) as node:
         await node.set_vips(VIPS)
-        monkeypatch.setattr(Controller, "decide", noting)
+        monkeypatch.setattr(Controller, "look", noting)
         store = parts_of(node).runner.store
         change_own = store.change_own
 

@@ -7,7 +7,7 @@ register.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -22,12 +22,12 @@ _KEPT_MAX: Final = 1000
 """A tenth of the store's default limit on shared values, however many hosts come and go in that time."""
 
 
-def read_forgotten(shared: Mapping[SharedKey, SharedValue]) -> frozenset[NodeId]:
-    """The members that these values name. Never raises, whatever other nodes wrote."""
+def nodes_named(keys: Iterable[SharedKey]) -> frozenset[NodeId]:
+    """The nodes of keys such as ``forgotten/NODE``. Never raises, whatever other nodes wrote."""
     nodes = set()
-    for key in shared:
+    for key in keys:
         with suppress(ValueError):
-            nodes.add(NodeId.parse(key.name.removeprefix(PREFIX)))
+            nodes.add(NodeId.parse(key.name.partition("/")[2]))
     return frozenset(nodes)
 
 
@@ -41,7 +41,7 @@ async def forget(store: Store, node: NodeId, *, at: float, is_needed: Callable[[
     for position, (key, value) in enumerate(newest_first):
         if position < _KEPT_MAX and _time_of(value) >= at - _KEPT_SECONDS:
             continue
-        if not any(map(is_needed, read_forgotten({key: value}))):
+        if not any(map(is_needed, nodes_named([key]))):
             await store.update(key, Remove())
 
 

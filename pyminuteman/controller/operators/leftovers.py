@@ -11,7 +11,7 @@ Writes raise :class:`~pyminuteman.kv.errors.StoreError`, and can be repeated.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -37,15 +37,6 @@ def table_gone_key(node: NodeId) -> SharedKey:
 def left_key(node: NodeId) -> SharedKey:
     """The register that says that a drained node has left."""
     return SharedKey.register(f"{LEFT_DRAINED}{node}")
-
-
-def read_left(keys: Iterable[SharedKey]) -> set[NodeId]:
-    """The nodes that these registers name. Never raises, whatever other nodes wrote."""
-    nodes = set()
-    for key in keys:
-        with suppress(ValueError):
-            nodes.add(NodeId.parse(key.name.removeprefix(LEFT_DRAINED)))
-    return nodes
 
 
 def surplus_drains(retired: Mapping[NodeId, Override], wall: float) -> list[NodeId]:

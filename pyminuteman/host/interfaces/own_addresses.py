@@ -9,7 +9,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final
 
 from pyminuteman.host.interfaces.messages import ADDRESS, FOREVER, GET_ADDRESS, Address, decode_address
-from pyminuteman.host.kernel_calls.netlink import DUMP, request
+from pyminuteman.host.kernel_calls.netlink import DUMP, request, subscribe
 
 INTERNAL_DEVICE: Final = re.compile(
     r"docker.*|(podman|cni|cni-podman|virbr|lxcbr|lxdbr|incusbr|kube-ipvs)\d+|br-[0-9a-f]{12}|nodelocaldns"
@@ -60,10 +60,4 @@ def _floats(entry: Address, subnets: Collection[Address], lease_seconds: int) ->
 
 def watch_addresses() -> socket.socket:
     """Open a socket that becomes readable when any address is added or removed."""
-    watch = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-    try:
-        watch.bind((0, _ADDRESS_GROUPS))
-    except OSError:
-        watch.close()
-        raise
-    return watch
+    return subscribe(_ADDRESS_GROUPS)

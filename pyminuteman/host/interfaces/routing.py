@@ -175,13 +175,7 @@ def _table_for(kernel: socket.socket, network: IPNetwork) -> int:
 
 def watch_routing() -> socket.socket:
     """Open a socket that gets a message for each change of an address, a route or a rule. It does not block."""
-    watch = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
-    try:
-        watch.bind((0, _GROUPS))
-    except OSError:
-        watch.close()
-        raise
-    return watch
+    return netlink.subscribe(_GROUPS)
 
 
 def is_news(datagram: bytes, known: Routing) -> bool:

@@ -175,3 +175,14 @@ def attributes(data: bytes, at: int = 0) -> dict[int, bytes]:
         found[kind & 0x3FFF] = data[at + _ATTRIBUTE.size : at + size]
         at += max(_ATTRIBUTE.size, size + -size % 4)
     return found
+
+
+def subscribe(groups: int) -> socket.socket:
+    """Open a socket that gets the messages of these multicast groups of rtnetlink. It does not block."""
+    watch = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+    try:
+        watch.bind((0, groups))
+    except OSError:
+        watch.close()
+        raise
+    return watch

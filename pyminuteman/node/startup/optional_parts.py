@@ -6,12 +6,13 @@ The daemon imports the same modules before it drops its rights, in :func:`pyminu
 # ruff: noqa: PLC0415
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 
 import trio
 
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.status.reader import StatusReader
@@ -25,6 +26,7 @@ from pyminuteman.node.node import Parts
 if TYPE_CHECKING:
     from pyminuteman.controller.floating.keeper import LanKeeper
     from pyminuteman.node.parts.fake_checks import FakeChecks
+    from pyminuteman.node.tasks.exports import Exports
     from pyminuteman.node.tasks.floating_addresses import FloatingAddresses
     from pyminuteman.node.tasks.name_server import NameServer
 
@@ -59,11 +61,16 @@ def connect_floating(keeper: LanKeeper | None, status: StatusReader, setup: Host
     return floating.connect_floating(keeper, status, setup)
 
 
-async def float_addresses(addresses: FloatingAddresses, lets_go: Callable[[], bool], stack: AsyncExitStack) -> None:
-    """Run the floating addresses. If ``lets_go()`` at the end, they are handed over."""
-    from pyminuteman.node.tasks import floating
-
-    await stack.enter_async_context(floating.float_addresses(addresses, lets_go))
+@asynccontextmanager
+async def holding(part: FloatingAddresses | Exports, lets_go: Callable[[], bool]) -> AsyncIterator[None]:
+    """Run a part during the block. If ``lets_go()`` at its end, give its addresses up; otherwise the next run keeps them."""
+    async with open_background() as nursery:
+        nursery.start_soon(part.run)
+        try:
+            yield
+        finally:
+            if lets_go():
+                await part.leave()
 
 
 async def export_addresses(parts: Parts, lets_go: Callable[[], bool], stack: AsyncExitStack) -> None:
@@ -76,14 +83,14 @@ async def export_addresses(parts: Parts, lets_go: Callable[[], bool], stack: Asy
         left = frozenset()
     if not addresses:
         return
-    from pyminuteman.node.tasks.exports import Exports, keep_routes
+    from pyminuteman.node.tasks.exports import Exports
 
     exports = Exports(runner, addresses, left, lambda: parts.configurator.config.host.drain_export)
     runner.controller.holds_up_drain = exports.holds_up_drain
     parts.status.exports = exports.status
     parts.status.reporters.append(exports.problems)
     parts.commands.holders.append(exports)
-    await stack.enter_async_context(keep_routes(exports, lets_go))
+    await stack.enter_async_context(holding(exports, lets_go))
 
 
 def fake_checks(kernel: TableBackend | None, *, settings_name_a_check: bool) -> FakeChecks | None:

@@ -283,7 +283,7 @@ async def start(
     _start_loop(nursery, parts, loop.fake_checks, is_program=request.is_program)
     _start_beside_loop(nursery, request.config, host, loop, interfaces)
     if interfaces.floating is not None:
-        await optional_parts.float_addresses(interfaces.floating, partial(_stops_balancing, cluster, loop), stack)
+        await stack.enter_async_context(optional_parts.holding(interfaces.floating, partial(_stops_balancing, cluster, loop)))
     if host.double is None and request.config.host.setup:  # otherwise the routes may be those of another node on this host
         await optional_parts.export_addresses(parts, partial(_stops_balancing, cluster, loop), stack)
 

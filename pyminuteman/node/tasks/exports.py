@@ -6,15 +6,13 @@ something is in doubt. Otherwise only an audit looks at the host's settings, and
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from random import Random
 from typing import Final, NamedTuple, NoReturn
 
 import trio
 
-from pyminuteman._util.nurseries import open_background
 from pyminuteman.controller import exports as rules
 from pyminuteman.controller.exports import Export, ExportState, ExportVerdict, ServiceInUse
 from pyminuteman.controller.loop import NodeRunner
@@ -206,15 +204,3 @@ def _converge(wanted: frozenset[str]) -> tuple[frozenset[str] | None, str]:
         except HostSetupError:
             return None, error.reason
     return wanted, ""
-
-
-@asynccontextmanager
-async def keep_routes(exports: Exports, lets_go: Callable[[], bool]) -> AsyncIterator[None]:
-    """Run the part during the block. If ``lets_go()`` at its end, withdraw the routes; otherwise the next run keeps them."""
-    async with open_background() as nursery:
-        nursery.start_soon(exports.run)
-        try:
-            yield
-        finally:
-            if lets_go():
-                await exports.leave()

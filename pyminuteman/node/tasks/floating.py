@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -44,18 +44,3 @@ def connect_floating(keeper: LanKeeper, status: StatusReader, setup: HostSetup) 
     status.floating = floating.status
     status.reporters.insert(0, floating.problems)
     return floating
-
-
-@asynccontextmanager
-async def float_addresses(floating: FloatingAddresses, lets_go: Callable[[], bool]) -> AsyncIterator[None]:
-    """Run the part during the block.
-
-    If ``lets_go()`` at its end, hand the addresses over; otherwise the next run keeps them.
-    """
-    async with open_background() as nursery:
-        nursery.start_soon(floating.run)
-        try:
-            yield
-        finally:
-            if lets_go():
-                await floating.leave()

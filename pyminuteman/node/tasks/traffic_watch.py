@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Mapping
-from collections.abc import Set as AbstractSet
 from itertools import cycle
 from typing import Final, NoReturn, Protocol
 
 import trio
 
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.ipvs import Counters, IPVSError, ServiceKey
 from pyminuteman.ipvs.traffic_history import INTERVAL_SECONDS, TrafficHistory
 
@@ -26,18 +26,10 @@ class CountersReader(Protocol):
     def counters(self) -> Mapping[ServiceKey, Counters]: ...
 
 
-class Table(Protocol):
-    """The part of :class:`pyminuteman.controller.kernel.reconciler.Reconciler` that is used here."""
-
-    served: frozenset[ServiceKey]
-
-    def compare(self, there: AbstractSet[ServiceKey], served: frozenset[ServiceKey]) -> None: ...
-
-
 async def watch_traffic(
     reader: CountersReader,
     history: TrafficHistory,
-    table: Table,
+    table: Reconciler,
     *,
     clock: Callable[[], float] = time.time,  # noqa: TID251 - shown to people
 ) -> NoReturn:

@@ -84,8 +84,3 @@ class RecordDecoder:
     def _fail(self, reason: str) -> None:
         self._failed = reason
         raise RecordError(reason)
-
-
-def encode_record(record: bytes) -> bytes:
-    """Prefix a record with its length."""
-    return b"%d\n%b" % (len(record), record)

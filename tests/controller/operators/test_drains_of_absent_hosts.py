@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from pyminuteman.controller.operators import leftovers
+from pyminuteman.controller.operators.forgotten import nodes_named
 from pyminuteman.controller.restart import announce_table_gone, clear_restart
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.kv import SharedKey
@@ -97,7 +98,7 @@ async def test_the_drain_of_a_host_that_has_left_lasts_as_long_as_its_backend(tm
 
 
 def test_unreadable_marks_are_ignored() -> None:
-    assert leftovers.read_left([leftovers.left_key(TWO.id), SharedKey.register("left-drained/x")]) == {TWO.id}
+    assert nodes_named([leftovers.left_key(TWO.id), SharedKey.register("left-drained/x")]) == {TWO.id}
 
 
 @pytest.mark.parametrize(("end", "is_drained"), [("shutdown", False), ("shutdown", True), ("leave", True), ("death", True)])

@@ -122,7 +122,7 @@ async def test_forgetting_a_member_removes_the_notes_that_are_older_than_a_month
     async with opened() as store:
         for node, at in ((old, 1), (recent, 2), (NODE, month + 2)):
             await forgotten.forget(store, node, at=at)
-        assert forgotten.read_forgotten(store.shared(forgotten.PREFIX)) == {recent, NODE}
+        assert forgotten.nodes_named(store.shared(forgotten.PREFIX)) == {recent, NODE}
 
 
 @on_virtual_clock
@@ -131,7 +131,7 @@ async def test_an_old_note_stays_while_the_claims_of_its_member_would_return() -
     async with opened() as store:
         await forgotten.forget(store, old, at=1)
         await forgotten.forget(store, NODE, at=1e9, is_needed=lambda node: node == old)
-        assert forgotten.read_forgotten(store.shared(forgotten.PREFIX)) == {old, NODE}
+        assert forgotten.nodes_named(store.shared(forgotten.PREFIX)) == {old, NODE}
 
 
 def test_overrides_become_adjustments() -> None:

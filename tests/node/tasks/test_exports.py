@@ -15,6 +15,7 @@ from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.exports import Answer, ExportState, Question
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.ipvs import Destination, ForwardingMethod, Snapshot
+from pyminuteman.node.startup.optional_parts import holding
 from pyminuteman.node.tasks import exports as task
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
@@ -47,7 +48,7 @@ class Rig:
     def running(self) -> AbstractAsyncContextManager[None]:
         runner: Any = self
         self.exports = task.Exports(runner, [ADDRESS], self.routes, lambda: self.drains)
-        return task.keep_routes(self.exports, lambda: self.lets_go)
+        return holding(self.exports, lambda: self.lets_go)
 
     async def wait_synced(self) -> None:
         await self._round.wait()

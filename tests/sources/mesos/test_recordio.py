@@ -9,7 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.sources.base import SourceError
-from pyminuteman.sources.mesos.recordio import HEADER_MAX_BYTES, RecordDecoder, RecordError, encode_record
+from pyminuteman.sources.mesos.recordio import HEADER_MAX_BYTES, RecordDecoder, RecordError
+from pyminuteman.testing.mesos_double import encode_record
 
 
 def pieces(data: bytes, cuts: list[int]) -> list[bytes]:
