@@ -18,15 +18,7 @@ from typing import Any, Self
 
 import gnlpy.netlink
 from peers.worker import Driver, serve
-from workloads import (
-    DESTINATION_PORT,
-    SERVICE_PORT,
-    WORKLOADS,
-    Plain,
-    Workload,
-    destination_address,
-    service_address,
-)
+from workloads import DESTINATION_PORT, SERVICE_PORT, WORKLOADS, Plain, Workload, destination_address, service_address
 
 
 class Array(bytearray):

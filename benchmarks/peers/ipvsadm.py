@@ -6,14 +6,7 @@ import shutil
 import subprocess
 
 from peers.worker import Driver, serve
-from workloads import (
-    DESTINATION_PORT,
-    SERVICE_PORT,
-    Plain,
-    Workload,
-    destination_address,
-    service_address,
-)
+from workloads import DESTINATION_PORT, SERVICE_PORT, Plain, Workload, destination_address, service_address
 
 IPVSADM = shutil.which("ipvsadm", path="/usr/sbin:/sbin:/usr/local/sbin") or "ipvsadm"
 

@@ -14,14 +14,7 @@ import time
 from typing import Any
 
 from peers.worker import Driver, serve
-from workloads import (
-    DESTINATION_PORT,
-    SERVICE_PORT,
-    Plain,
-    Workload,
-    destination_address,
-    service_address,
-)
+from workloads import DESTINATION_PORT, SERVICE_PORT, Plain, Workload, destination_address, service_address
 
 from pyminuteman.ipvs import Destination, IPVSTable, NetlinkBackend, Scope, Service, Snapshot, diff
 

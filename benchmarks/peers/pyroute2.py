@@ -16,15 +16,7 @@ from peers.worker import Driver, serve
 from pyroute2 import IPVS, IPVSDest, IPVSService
 from pyroute2.netlink.generic import AsyncGenericNetlinkSocket
 from pyroute2.netlink.nlsocket import AsyncNetlinkSocket
-from workloads import (
-    DESTINATION_PORT,
-    SERVICE_PORT,
-    WORKLOADS,
-    Plain,
-    Workload,
-    destination_address,
-    service_address,
-)
+from workloads import DESTINATION_PORT, SERVICE_PORT, WORKLOADS, Plain, Workload, destination_address, service_address
 
 MASQUERADE = 0
 

@@ -29,14 +29,7 @@ from pyminuteman.kv.gossip.codec import decode  # noqa: E402
 from pyminuteman.kv.gossip.messages import Same, Summary  # noqa: E402
 from pyminuteman.membership.config import MembershipConfig  # noqa: E402
 from pyminuteman.membership.effects import Effect, Send  # noqa: E402
-from pyminuteman.membership.messages import (  # noqa: E402
-    Message,
-    Multicast,
-    MulticastAnnounce,
-    MulticastRequest,
-    Peer,
-    Unicast,
-)
+from pyminuteman.membership.messages import Message, Multicast, MulticastAnnounce, MulticastRequest, Peer, Unicast  # noqa: E402
 from pyminuteman.testing.simulation.faults import Faults  # noqa: E402
 from pyminuteman.testing.simulation.process import Parcel, Process  # noqa: E402
 from pyminuteman.testing.simulation.sealed_wire import SealedWire  # noqa: E402

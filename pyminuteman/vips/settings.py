@@ -16,13 +16,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.service import flag_names, plain_persistence
 from pyminuteman.parsing import typed
 from pyminuteman.parsing.fields import Invalid, Place, choice, get, seconds
-from pyminuteman.parsing.ipvs_words import (
-    FORWARD_WORDS,
-    FORWARDS,
-    read_flags,
-    read_persistence,
-    read_scheduler,
-)
+from pyminuteman.parsing.ipvs_words import FORWARD_WORDS, FORWARDS, read_flags, read_persistence, read_scheduler
 from pyminuteman.parsing.text import parse
 from pyminuteman.vips.check_document import plain_check, read_check
 from pyminuteman.vips.model import DRAIN_MAX_SECONDS, SLOW_START_MAX_SECONDS, InvalidVIPError, VIPSettings

@@ -10,16 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from pyminuteman.ipvs import (
-    AddService,
-    Destination,
-    ForwardingMethod,
-    IPVSTable,
-    Plan,
-    Scope,
-    Service,
-    ServiceKey,
-)
+from pyminuteman.ipvs import AddService, Destination, ForwardingMethod, IPVSTable, Plan, Scope, Service, ServiceKey
 from tests.support.strategies import tables
 
 WEB = """

@@ -7,10 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.support.pages.deploys import (
-    check_three_releases,
-    code_of_the_page,
-)
+from tests.support.pages.deploys import check_three_releases, code_of_the_page
 from tests.support.sites.embedded_nodes import (
     SECONDS,  # noqa: F401 - a fixture
     VIP,

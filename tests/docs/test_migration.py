@@ -14,12 +14,7 @@ from pyminuteman.vips.check_document import read_check
 from tests.conftest import ROOT
 from tests.support.documents import steps
 from tests.support.machines import Machines
-from tests.support.pages.migrations import (
-    FROM_KEEPALIVED,
-    WORDS,
-    move_from_dcos_net,
-    move_from_keepalived,
-)
+from tests.support.pages.migrations import FROM_KEEPALIVED, WORDS, move_from_dcos_net, move_from_keepalived
 from tests.support.tools import tool
 
 FROM_HAPROXY = ROOT / "docs/how-to/migrate-from-haproxy.md"

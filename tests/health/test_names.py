@@ -11,10 +11,7 @@ from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import Backend
 from tests.support.tls_servers import tls  # noqa: F401 - a fixture
-from tests.support.web_server import (
-    Answer,
-    web_server,
-)
+from tests.support.web_server import Answer, web_server
 
 ADVICE = '; set host = "{name}" in the check to ask for db.test'
 

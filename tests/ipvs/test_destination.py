@@ -16,15 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import IPV4, IPV6
-from pyminuteman.ipvs import (
-    WEIGHT_MAX,
-    Destination,
-    ForwardingMethod,
-    InvalidDestinationError,
-    Tunnel,
-    TunnelFlags,
-    TunnelType,
-)
+from pyminuteman.ipvs import WEIGHT_MAX, Destination, ForwardingMethod, InvalidDestinationError, Tunnel, TunnelFlags, TunnelType
 from pyminuteman.ipvs.records import DESTINATION, DESTINATION_KEY_SIZE, DESTINATION_SIZE
 from tests.support.strategies import destinations
 

@@ -7,12 +7,7 @@ import sys
 import pytest
 from hypothesis import given
 
-from pyminuteman.ipvs import (
-    Destination,
-    ForwardingMethod,
-    Service,
-    Snapshot,
-)
+from pyminuteman.ipvs import Destination, ForwardingMethod, Service, Snapshot
 from pyminuteman.ipvs.records import destination_keys, destination_rows, flatten
 from pyminuteman.ipvs.snapshot import missing
 from tests.support.ipvs.impossible_tables import IMPOSSIBLE, SIX, WEB, A, B

@@ -25,11 +25,7 @@ from pyminuteman.vips.resolution import Reason
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS
 from tests.support.packet_filters import with_iptables
 from tests.support.packets import icmp_error, udp
-from tests.support.sites.grey_backends import (
-    ROUND_ROBIN,
-    Collector,
-    Site,
-)
+from tests.support.sites.grey_backends import ROUND_ROBIN, Collector, Site
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel

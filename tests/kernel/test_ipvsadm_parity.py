@@ -5,17 +5,9 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 
-from pyminuteman.ipvs import (
-    IPVSTable,
-    Scope,
-)
+from pyminuteman.ipvs import IPVSTable, Scope
 from pyminuteman.testing.network_namespace import fresh_network_namespace
-from tests.support.ipvs.ipvsadm_parity import (
-    check_both_ways,
-    everything_ipvsadm_has,
-    sayable,
-    table_with,
-)
+from tests.support.ipvs.ipvsadm_parity import check_both_ways, everything_ipvsadm_has, sayable, table_with
 from tests.support.kernel import ipvsadm
 from tests.support.strategies import tables
 

@@ -17,15 +17,7 @@ from pyminuteman._system import capabilities
 from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.daemon.privileges import RightsMissing, User, drop, needed
 from pyminuteman.health.checks import CheckFailed, CommandCheck
-from pyminuteman.ipvs import (
-    Destination,
-    IPVSTable,
-    NetlinkBackend,
-    NotPermitted,
-    Scope,
-    Service,
-    Snapshot,
-)
+from pyminuteman.ipvs import Destination, IPVSTable, NetlinkBackend, NotPermitted, Scope, Service, Snapshot
 from tests.support.kernel import ipvsadm
 from tests.support.tools import tool
 

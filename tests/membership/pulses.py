@@ -16,12 +16,7 @@ from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.driver.pulse import Pulse
 from pyminuteman.membership.driver.transport import NetworkTransport
 from pyminuteman.membership.driver.wire import Event
-from pyminuteman.membership.messages import (
-    Message,
-    Peer,
-    Probe,
-    ProbeReply,
-)
+from pyminuteman.membership.messages import Message, Peer, Probe, ProbeReply
 from pyminuteman.membership.security.keyring import Key, Ring
 from tests.membership.support import make_node
 from tests.support.messages import node_id

@@ -8,10 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.membership import (
-    Membership,
-    open_membership,
-)
+from pyminuteman.membership import Membership, open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.support.waiting import until_async
 

@@ -16,12 +16,7 @@ from contextlib import ExitStack
 import pytest
 
 from pyminuteman.testing import cluster_namespaces, owned_namespaces
-from pyminuteman.testing.cluster_namespaces import (
-    ClusterNamespaces,
-    ClusterUnavailableError,
-    sweep,
-    why_no_cluster_namespaces,
-)
+from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, ClusterUnavailableError, sweep, why_no_cluster_namespaces
 from tests.support.descriptors import nothing_left_open
 from tests.support.tools import needs
 from tests.support.waiting import PATIENCE_SECONDS, until

@@ -22,13 +22,7 @@ from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.ipvs.traffic_history import TrafficHistory
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceState, SourceStatus
-from pyminuteman.views.node import (
-    events_view,
-    members_view,
-    missed_view,
-    status_view,
-    topology_view,
-)
+from pyminuteman.views.node import events_view, members_view, missed_view, status_view, topology_view
 from pyminuteman.views.problems import node_state, problems, source_state
 from pyminuteman.views.traffic import history_view, service_text, statistics_view
 from pyminuteman.views.vips import legacy_vips_view

@@ -8,16 +8,7 @@ from pyminuteman._util.strings import counted
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.terminal import err, status_line
-from pyminuteman.ipvs import (
-    ApplyReport,
-    Connections,
-    Desired,
-    Destination,
-    IPVSError,
-    IPVSTable,
-    NoSuchService,
-    ServiceKey,
-)
+from pyminuteman.ipvs import ApplyReport, Connections, Desired, Destination, IPVSError, IPVSTable, NoSuchService, ServiceKey
 from pyminuteman.ipvs.searching.half_open import Statistics
 
 _POLL_SECONDS = 1.0

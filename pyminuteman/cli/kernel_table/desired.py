@@ -11,16 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from pyminuteman.addresses import IPV4, IPV6, PORT_MAX
-from pyminuteman.ipvs import (
-    WEIGHT_MAX,
-    Destination,
-    ForwardingMethod,
-    IPVSError,
-    Service,
-    ServiceKey,
-    Tunnel,
-    TunnelType,
-)
+from pyminuteman.ipvs import WEIGHT_MAX, Destination, ForwardingMethod, IPVSError, Service, ServiceKey, Tunnel, TunnelType
 from pyminuteman.ipvs.destination import CHECKSUM_NAMES
 from pyminuteman.ipvs.validation import U32_MAX
 from pyminuteman.parsing.fields import Invalid, Place, as_table, choice, get, ip_address, number, short, tables

@@ -8,13 +8,7 @@ from typing import Any, NamedTuple
 
 from pyminuteman.controller.kernel.held_back import Losses
 from pyminuteman.controller.kernel.ledger import LedgerError
-from pyminuteman.ipvs import (
-    ApplyReport,
-    IPVSError,
-    Service,
-    ServiceKey,
-    Snapshot,
-)
+from pyminuteman.ipvs import ApplyReport, IPVSError, Service, ServiceKey, Snapshot
 
 Services = Mapping[Service, tuple[Any, ...]]
 

@@ -17,18 +17,8 @@ from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.converging.cache import TableCache
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.drain import Drain, DrainingPlan
-from pyminuteman.ipvs.errors import (
-    ApplyError,
-    NotConverged,
-)
-from pyminuteman.ipvs.plan import (
-    ApplyReport,
-    Flush,
-    Plan,
-    check_features,
-    differing,
-    select,
-)
+from pyminuteman.ipvs.errors import ApplyError, NotConverged
+from pyminuteman.ipvs.plan import ApplyReport, Flush, Plan, check_features, differing, select
 from pyminuteman.ipvs.planning.one_destination import LentFlags, read_service, with_change
 from pyminuteman.ipvs.planning.settling import is_race, settle
 from pyminuteman.ipvs.planning.spread import spread

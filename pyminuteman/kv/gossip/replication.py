@@ -23,18 +23,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.kv.errors import Refusal
 from pyminuteman.kv.gossip.first_sync import UNKNOWN_HOPS, FirstSync
 from pyminuteman.kv.gossip.hashes import BucketHashes
-from pyminuteman.kv.gossip.messages import (
-    Buckets,
-    LogPart,
-    LogWant,
-    Message,
-    Rows,
-    Same,
-    SharedState,
-    States,
-    Summary,
-    Want,
-)
+from pyminuteman.kv.gossip.messages import Buckets, LogPart, LogWant, Message, Rows, Same, SharedState, States, Summary, Want
 from pyminuteman.kv.gossip.owner_liveness import OwnerLiveness
 from pyminuteman.kv.gossip.owners import OwnerTable
 from pyminuteman.kv.gossip.shared import SharedTable, hash_of_key

@@ -31,11 +31,7 @@ from pyminuteman.kv.lapses import Lapses
 from pyminuteman.kv.operations import OperationT, SharedKey, SharedValue, ValueT, check_shared_key
 from pyminuteman.kv.store import NO_NEIGHBOUR, Changes, Entry, StoreLimits, check_own_key
 from pyminuteman.kv.watches import Watch, Watches
-from pyminuteman.membership import (
-    Delivered,
-    LocalProtocolError,
-    Membership,
-)
+from pyminuteman.membership import Delivered, LocalProtocolError, Membership
 from pyminuteman.membership.driver.trio_driver import ask_unmet_contacts, config_of, other_contacts, unmet_contacts
 
 TOPIC: Final = "kv"

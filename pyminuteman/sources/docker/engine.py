@@ -10,10 +10,7 @@ import trio
 
 from pyminuteman.addresses import WILDCARDS
 from pyminuteman.http_client import HttpClient, HttpError
-from pyminuteman.sources.base import (
-    SourceError,
-    parse_json,
-)
+from pyminuteman.sources.base import SourceError, parse_json
 from pyminuteman.sources.docker.containers import (
     Container,
     bridge_subnets,

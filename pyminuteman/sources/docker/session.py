@@ -16,18 +16,8 @@ import trio
 from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError, HttpResponse
-from pyminuteman.sources.base import (
-    LatestState,
-    SourceError,
-    SourceProblem,
-    SourceState,
-)
-from pyminuteman.sources.docker.containers import (
-    CONTAINERS_MAX,
-    Container,
-    Containers,
-    read_event,
-)
+from pyminuteman.sources.base import LatestState, SourceError, SourceProblem, SourceState
+from pyminuteman.sources.docker.containers import CONTAINERS_MAX, Container, Containers, read_event
 from pyminuteman.sources.docker.engine import Engine
 from pyminuteman.sources.docker.hosts import given_out, hosts_of
 from pyminuteman.sources.docker.listening import Listening, without

@@ -28,13 +28,7 @@ from pyminuteman._util.urls import hide_secrets
 from pyminuteman.errors import MinutemanError
 from pyminuteman.http_client import HttpClient, HttpError, without_secrets
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.sources.base import (
-    LatestState,
-    Source,
-    SourceState,
-    SourceStatus,
-    feeding,
-)
+from pyminuteman.sources.base import LatestState, Source, SourceState, SourceStatus, feeding
 from pyminuteman.sources.docker.listening import Listening
 from pyminuteman.sources.docker.local_names import LocalNames
 from pyminuteman.sources.docker.options import LOCAL_URL, SOCKET

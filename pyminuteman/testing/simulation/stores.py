@@ -24,13 +24,7 @@ from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.operations import Add, AddElement, Enable, Operation, Remove, RemoveElement, SharedKey
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.membership.config import MembershipConfig
-from pyminuteman.membership.effects import (
-    Delivered,
-    Effect,
-    Notification,
-    Notify,
-    Received,
-)
+from pyminuteman.membership.effects import Delivered, Effect, Notification, Notify, Received
 from pyminuteman.membership.messages import Peer
 from pyminuteman.membership.protocol.node import MembershipNode
 from pyminuteman.membership.records import Record

@@ -9,15 +9,7 @@
 
 from __future__ import annotations
 
-from collections.abc import (
-    Callable,
-    Collection,
-    Iterable,
-    Iterator,
-    KeysView,
-    Mapping,
-    Sequence,
-)
+from collections.abc import Callable, Collection, Iterable, Iterator, KeysView, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
 from itertools import chain
@@ -34,14 +26,7 @@ from pyminuteman.vips.choosing.source_health import FailureOrder, order_after, o
 from pyminuteman.vips.choosing.standing import WELL, Standings
 from pyminuteman.vips.claims import Claim, Conflict, join, with_latest_places
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
-from pyminuteman.vips.resolution import (
-    Adjustments,
-    BackendTarget,
-    Conditions,
-    Reach,
-    Resolution,
-    resolve,
-)
+from pyminuteman.vips.resolution import Adjustments, BackendTarget, Conditions, Reach, Resolution, resolve
 from pyminuteman.vips.table.backend_index import VIPsByBackend
 from pyminuteman.vips.table.desired_state import AllServices
 from pyminuteman.vips.table.desired_state import DesiredState as DesiredState

@@ -9,15 +9,7 @@ import pytest
 
 from pyminuteman.health.running.lateness import Lateness
 from pyminuteman.health.running.timetable import Timetable
-from pyminuteman.health.running.turns import (
-    PLACE_SECONDS,
-    Need,
-    Owner,
-    Turns,
-    descriptor_budget,
-    pace_of,
-    share,
-)
+from pyminuteman.health.running.turns import PLACE_SECONDS, Need, Owner, Turns, descriptor_budget, pace_of, share
 
 A, B = Owner("a", Need.PLACE), Owner("b", Need.PLACE)
 

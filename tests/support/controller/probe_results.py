@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from pyminuteman.health.monitor import Health
-from tests.support.controller.probing_host import (
-    REFUSED,
-    Host,
-)
+from tests.support.controller.probing_host import REFUSED, Host
 
 
 def bad(failure, *, has_passed: bool = False) -> Health:

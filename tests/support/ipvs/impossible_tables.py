@@ -2,13 +2,7 @@
 
 from __future__ import annotations
 
-from pyminuteman.ipvs import (
-    Destination,
-    InvalidDestinationError,
-    InvalidServiceError,
-    Service,
-    ServiceKey,
-)
+from pyminuteman.ipvs import Destination, InvalidDestinationError, InvalidServiceError, Service, ServiceKey
 
 WEB, SIX = Service.tcp("11.0.0.1", 80), Service.tcp("fd00::1", 80)
 A, B = Destination("10.0.0.1", 80), Destination("10.0.0.2", 80)

@@ -6,10 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.docker.containers import (
-    Container,
-    read_container,
-)
+from pyminuteman.sources.docker.containers import Container, read_container
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
 
 EVERY = "0.0.0.0"  # noqa: S104 - published at every address

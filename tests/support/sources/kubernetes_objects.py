@@ -6,11 +6,7 @@ import json
 from typing import Any
 
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.kubernetes.objects import (
-    read_page,
-    read_service,
-    read_slice,
-)
+from pyminuteman.sources.kubernetes.objects import read_page, read_service, read_slice
 from pyminuteman.sources.kubernetes.service_vips import ServiceVIPs
 from tests.support.kubernetes_clusters import Json
 
