@@ -4,14 +4,16 @@ The guard compares the desired table with the kernel's. After a boot that is emp
 
 1. The first nodes publish the claims whose removal they hold back, as ``held-back/NODE/KEY``. ``NODE`` has made the claim, and
    ``KEY`` is that of its own entry. No running node reads them.
-2. A node that starts puts them into its kernel, as far as its own policy accepts them. Its next sync lacks them, so its own
-   guard judges their removal as the others' did.
-3. It ignores them if it hears other nodes and none of those holds anything back. That hold has ended while it was away.
+2. A node that starts reads them, as far as its own policy accepts them. If its kernel is empty, it puts them there. Its next
+   sync lacks them, so its own guard judges their removal as the others' did.
+3. A stored hold may have ended while its node was away. So a holder publishes its epoch as ``held-back/``, and a node reads
+   only the live nodes that hold back in their present run. Its own stored hold counts only if all who are there have just
+   started with one, as after a power cut.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -36,7 +38,7 @@ class Holds:
 
     Attributes:
         vips: The backends whose removal is held back.
-        notice: The entry that tells the other nodes of it.
+        notice: The entries that tell the other nodes of it.
         taken_over: The authors of the VIPs that this node is taking over. The loop empties it after the syncs of rule 2.
         published_sources: Set by the caller: the names of this node's sources whose claims other nodes may have.
     """
@@ -52,18 +54,18 @@ class Holds:
         self._is_publisher = False
         self._has_read = False
 
-    def take_over(self, live: Collection[NodeId]) -> None:
-        """Read the held claims, the first time that the store is complete."""
-        if self._has_read or not self._store.is_complete:
+    def take_over(self, epochs: Mapping[NodeId, int]) -> None:
+        """Read the held claims once. The store must be complete. ``epochs`` are those of the other live nodes."""
+        if self._has_read:
             return
         self._has_read = True
         notices, table = self._store.get_all(HELD_BACK), ClaimTable()
-        if live and notices.keys().isdisjoint(live):
-            return  # rule 3
+        holders = self._holders(notices, epochs)
         for entry in self._store.entries(_PREFIX):
             node, _, key = entry.key.removeprefix(_PREFIX).partition("/")
-            with suppress(ValueError):  # whatever another node wrote
-                table.update(NodeId.parse(node), key, entry.value)
+            if entry.owner in holders:
+                with suppress(ValueError):  # whatever another node wrote
+                    table.update(NodeId.parse(node), key, entry.value)
         self._keep(list(filter(None, map(self._builder.would_accept, table.all()))))
         vips: dict[VIPKey, VIP] = {}
         for claim in self._claims:
@@ -75,13 +77,22 @@ class Holds:
         self.vips = vips
         if self.taken_over and self._store.me in notices:  # or hosts that boot together would miss each other's entries
             self.notice = {HELD_BACK: notices[self._store.me]}
-            self._is_publisher = any(key.startswith(_PREFIX) for key in self._store.own())
+            self._is_publisher = any(key.startswith(_PREFIX) for key in self._store.own().keys() - {_PREFIX})
 
-    def note_sync(self, vips: Mapping[VIPKey, VIP], former: Iterable[Claim], loss: Shrinkage | None) -> bool:
+    def _holders(self, notices: Mapping[NodeId, bytes], epochs: Mapping[NodeId, int]) -> set[NodeId]:
+        """Those whose claims count (rule 3)."""
+        running = {node for node, epoch in epochs.items() if self._store.get(node, _PREFIX) == b"%d" % epoch}
+        if running or not notices.keys() >= epochs.keys():
+            return running
+        return {node for node, notice in notices.items() if notice == notices.get(self._store.me)}
+
+    def note_sync(self, vips: Mapping[VIPKey, VIP], former: Iterable[Claim], loss: Shrinkage | None, epoch: int) -> bool:
         """Note what the last sync has held back, and the ``former`` claims on those VIPs. Return whether that is news."""
         before = self.vips, self.notice
         if not self.taken_over:
             self.vips, self.notice = vips, held_entry(loss, self._builder.state)
+            if self.notice:
+                self.notice[_PREFIX] = b"%d" % epoch
             me = str(self._store.me)
             public = (claim for claim in former if claim.node != me or claim.source in self.published_sources)
             self._keep(_held_part([*self._claims, *public], vips))

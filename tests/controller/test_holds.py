@@ -38,7 +38,7 @@ async def reboot(cluster, *nodes):
 
 
 def published(node):
-    return [key for key in node.runner.store.own() if key.startswith("held-back/")]
+    return [key for key in node.runner.store.own() if "/vip/" in key and key.startswith("held-back/")]
 
 
 @pytest.mark.parametrize(
@@ -113,6 +113,57 @@ async def test_a_host_that_was_off_during_the_confirmation_does_not_bring_the_vi
 
 
 @on_virtual_clock
+async def test_the_stored_hold_of_a_host_that_is_off_does_not_undo_a_confirmation(tmp_path):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        one, two = await holding(cluster)
+        await two.stop()
+        await confirm(one)
+        (one,) = await reboot(cluster, one)
+        assert one.kernel.weights() is None
+
+
+@on_virtual_clock
+async def test_hosts_that_were_off_during_the_confirmation_and_boot_together_do_not_believe_each_other(tmp_path):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        one, *others = await holding(cluster, 3)
+        for node in others:
+            await node.stop()
+        await confirm(one)
+        assert [node.kernel.weights() for node in await reboot(cluster, *others)] == [None, None]
+
+
+@on_virtual_clock
+async def test_a_host_that_returns_during_another_hold_gets_only_that_one(tmp_path):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        one, two = await holding(cluster)
+        await two.stop()
+        await confirm(one)
+        await say(one, vip(API, *FOUR))
+        await say(one)
+        (two,) = await reboot(cluster, two)
+        assert (two.kernel.weights(WEB), two.kernel.weights(API)) == (None, FOUR)
+
+
+@on_virtual_clock
+async def test_a_daemon_that_restarts_keeps_what_only_its_own_host_holds_back(tmp_path):
+    async with open_cluster() as cluster:
+        one = await cluster.start(read(Registry()))
+        two = await cluster.start(read(Registry()), Rig(ledger=Ledger(tmp_path / "ledger", boot="")))
+        two.configure(options={"web": PublishOptions(publish="none")})
+        await say(one, vip(WEB, *FOUR))
+        await say(two, vip(API, 11))
+        await say(one)
+        await say(two)
+        await two.stop()
+        await cluster.start(read(Registry()), Rig(two.kernel, Ledger(tmp_path / "ledger", boot="")))
+        await trio.sleep(120)
+        assert (two.kernel.weights(WEB), two.kernel.weights(API)) == (FOUR, {11: 1})
+
+
+@on_virtual_clock
 async def test_a_daemon_that_restarts_goes_on_following_the_health_of_a_vip_that_no_source_lists(tmp_path):
     async with open_cluster() as cluster:
         cluster.disks = tmp_path
@@ -175,6 +226,6 @@ async def test_a_new_host_follows_an_order_that_only_a_wary_host_holds_back():
 async def test_malformed_entries_of_held_claims_cost_none_of_the_others():
     async with open_cluster() as cluster:
         reader, _ = await holding(cluster)
-        junk = ["held-back/", "held-back/x/vip/1", f"held-back/{reader.id}/vip/1", f"held-back/{reader.id}/vip/1/x/y"]
+        junk = ["held-back/x", "held-back/x/vip/1", f"held-back/{reader.id}/vip/1", f"held-back/{reader.id}/vip/1/x/y"]
         await reader.runner.store.change_own(dict.fromkeys(junk, b"\xc1"))
         assert (await cluster.start()).kernel.weights() == FOUR

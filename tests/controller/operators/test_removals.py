@@ -84,7 +84,7 @@ async def test_one_confirmation_counts_on_all_hosts_and_only_once() -> None:
         (PushSource, False, [], None),
         (Registry, False, [11], FOUR),
         (Registry, True, [11], {11: 1}),
-        (Registry, True, [], {11: 1}),
+        (Registry, True, [], FOUR),
     ],
     ids=["ordered", "not confirmed", "confirmed", "more was lost than was confirmed"],
 )
