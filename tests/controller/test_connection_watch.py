@@ -323,3 +323,11 @@ async def test_a_long_list_gives_way_to_a_failover_but_not_for_ever() -> None:
         events.emit("backend_out", "")
         await wait_all_tasks_blocked()
         assert [(await watch.look()).metrics["readings_total"] for _ in range(4)] == [1, 1, 1, 2]
+
+
+def test_a_new_own_connection_prunes_those_that_the_kernel_no_longer_lists() -> None:
+    own = OwnConnections()
+    old, recent, new = (OwnConnection(port, "11.0.0.1", 80) for port in (40001, 40002, 40003))
+    for connection, now in (old, 0), (recent, 100), (new, 200):
+        own.add(connection, now)
+    assert own.all(0) == {recent, new}, "asked about the past, it shows all that it still keeps"

@@ -292,3 +292,11 @@ def test_a_cut_counts_the_connections_to_its_backends_and_to_the_drained_ports_o
     node.look()
     tallies = [(SERVICE, there, 1), (port, BackendKey(HERE, 5000), 20), (ServiceKey.tcp("11.0.0.9", 80), there, 300)]
     assert [node.controller.count_cut(target, tallies) for target in ((WEB, there), OTHER, ME)] == [1, 1, 20]
+
+
+def test_the_drain_of_this_node_is_unfinished_while_it_exports_an_address() -> None:
+    node = Node(others=claimed(on(THERE)))
+    node.begin()
+    assert node.controller.with_connections([ME], [{}]) == set()
+    node.controller.holds_up_drain = lambda: True
+    assert node.controller.with_connections([ME, NodeId(b"\7" * 16)], [{}]) == {ME}

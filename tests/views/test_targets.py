@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.views.targets import BadTarget, find_backend, find_node, find_node_to_forget, find_vip
+from pyminuteman.views.targets import BadTarget, checked_reason, find_backend, find_node, find_node_to_forget, find_vip
 from tests.api.double import DEAD, ME, NAMED, OTHER, observation, record
 
 
@@ -39,3 +39,12 @@ def test_a_backend_needs_an_address_and_a_port(text: str) -> None:
 def test_a_shared_name_means_the_live_node_except_in_forget() -> None:
     seen = observation(me=record(ME, "three", "10.0.0.1"))
     assert (find_node("three", seen), find_node_to_forget("three", seen)) == (ME, DEAD)
+
+
+def test_a_part_of_an_address_does_not_name_a_vip() -> None:
+    assert refusal(find_vip, "11.0.0.1", observation()) == (404, "no_such_vip")
+
+
+def test_a_reason_that_is_too_long_is_refused() -> None:
+    with pytest.raises(ValueError, match="reason is longer than"):
+        checked_reason("x" * 10_000)

@@ -24,6 +24,7 @@ from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.views.node import events_view, members_view, missed_view, status_view, topology_view
 from pyminuteman.views.problems import node_state, problems, source_state
+from pyminuteman.views.selection import backends_called, not_working, whole
 from pyminuteman.views.traffic import history_view, service_text, statistics_view
 from pyminuteman.views.vips import legacy_vips_view
 from pyminuteman.vips.choosing.standing import Finder, Finding, Standing
@@ -521,3 +522,43 @@ def test_the_history_of_a_vip_is_that_of_its_services() -> None:
         "left_out": 1,
     }
     assert written(history_view(observation(traffic=()))) == {"version": 1, "times": [], "vips": [], "left_out": 0}
+
+
+def test_the_error_of_a_probe_is_shown_in_place_of_that_of_our_own_check() -> None:
+    def shown(finding: Finding) -> Finding:
+        return observation(standings={(WEB, TWO): Standing(finding=finding)}).finding_of(WEB, TWO)
+
+    assert shown(Finding(Finder.PROBE, "no answer")) == Finding(Finder.PROBE, "no answer")
+    assert shown(Finding(Finder.PROBE)) == Finding(Finder.CHECK, "refused")
+
+
+def with_web(*listed: Backend, reach: Reach = Reach.UP, **changes: Any) -> Observation:
+    table = DesiredTable()
+    table.replace([Claim(VIP(WEB, listed))])
+    return observation(desired=table.refresh(lambda _agent: reach), **changes)
+
+
+def test_the_backends_of_a_host_name_are_listed_in_the_order_of_their_vip() -> None:
+    first, second = (Backend(address, 80, name="db.example") for address in ("10.0.0.8", "10.0.0.9"))
+    seen = with_web(second, Backend("10.0.0.7", 80), first)
+    assert backends_called(seen, BackendKey("db.example", 80)) == {WEB: [first, second]}
+
+
+@pytest.mark.parametrize(("reach", "expected"), [(Reach.UP, []), (Reach.DOWN, [ONE])])
+def test_a_backend_in_the_kernel_counts_as_not_working_if_it_is_only_a_last_resort(reach: Reach, expected: list) -> None:
+    seen = with_web(Backend(ONE.address, ONE.port, agent=ONE.address), reach=reach)
+    (shown,) = whole(seen, [WEB])
+    assert [backend.key for backend in not_working(seen, shown).backends] == expected
+
+
+def test_a_backend_names_the_nodes_that_list_it_only_if_another_should_list_it_too() -> None:
+    def listed_only_by(ours: VIP, theirs: VIP) -> list[list[str]]:
+        claims = Claim(ours, "web", str(ME)), Claim(theirs, "web", str(OTHER))
+        (web,) = backends(with_web(*ours.backends, judgement=Judgement(accepted=claims)))["vips"]
+        return [row["listed_only_by"] for row in web["backends"]]
+
+    both = VIP(WEB, (Backend("10.0.0.8", 80), Backend("10.0.0.9", 80)))
+    assert listed_only_by(both, both) == [[], []]
+    assert listed_only_by(both, both.with_backends(both.backends[:1])) == [[], ["one"]]
+    here, there = (VIP(WEB, (Backend(key.address, key.port, agent=key.address),)) for key in (ONE, TWO))
+    assert listed_only_by(here, there) == [[]], "each host lists its own backends"

@@ -99,3 +99,10 @@ def test_a_claim_without_a_title_takes_that_of_another_node_without_a_conflict()
         titled = Claim(VIP(WEB, (), VIPSettings(title="shop"), "marathon"), "mesos", nodes[0])
         vip, conflicts = join([titled, claim(nodes[1])])
         assert (vip.settings.title, conflicts) == ("shop", ())
+
+
+def test_a_copy_that_does_not_know_of_the_docker_proxy_is_no_conflict() -> None:
+    older, newer = Backend("10.0.0.1", 80), Backend("10.0.0.1", 80, needs_docker_proxy=True)
+    for first, second in permutations([older, newer]):
+        vip, conflicts = join([claim("n1", first), claim("n2", second)])
+        assert ([backend.needs_docker_proxy for backend in vip.backends], conflicts) == ([True], ())

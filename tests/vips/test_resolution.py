@@ -16,7 +16,7 @@ from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.choosing.standing import Trouble
 from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.naming.allocation import AddressRange
-from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, Reason, Resolution, resolve
+from pyminuteman.vips.resolution import Adjustments, Conditions, FailedOpen, Reach, Reason, Resolution, resolve
 from pyminuteman.vips.table.failures import Outage, outage
 
 WEB = VIPKey.tcp("11.0.0.1", 80)
@@ -423,3 +423,20 @@ def test_a_vip_without_a_backend_in_use_is_down_unless_all_are_drained() -> None
     assert outage(resolved(A, B, adjustments=first_drained)) is None
     assert outage(resolved(A, adjustments=first_drained)) is Outage.EMPTY
     assert outage(resolved(A, B, settings=refusing, reach={B.agent: Reach.DOWN}, adjustments=first_drained)) is Outage.DOWN
+
+
+@pytest.mark.parametrize(
+    ("reason", "cause"),
+    [
+        (Reason.DOWN, "all backends are on unreachable hosts, or have long failed their health checks"),
+        (Reason.UNHEALTHY, "all backends fail their health checks"),
+    ],
+)
+def test_the_cause_of_an_outage_also_covers_the_backends_that_have_long_failed(reason: Reason, cause: str) -> None:
+    assert FailedOpen(WEB, ServiceKey.tcp("11.0.0.1", 80), reason, has_long_failures=True).cause == cause
+
+
+def test_a_backend_fails_behind_the_vip_that_is_named_or_else_behind_all() -> None:
+    adjustments = Adjustments(unhealthy=frozenset({(WEB, A.key), (None, B.key)}))
+    assert [adjustments.fails(WEB, backend) for backend in (A, B, C)] == [True, True, False]
+    assert [adjustments.fails(FOO, backend) for backend in (A, B, C)] == [False, True, False]

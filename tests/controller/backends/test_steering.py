@@ -8,6 +8,7 @@ import pytest
 
 from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.checks.running import Guards
+from pyminuteman.controller.backends.evidence.shared_results import LONG_FAILURE, key_of_result
 from pyminuteman.controller.backends.knowledge import ClusterNews, LocalNews
 from pyminuteman.controller.backends.steering import Steering, weights_in
 from pyminuteman.health.options import SourceHealthConfig
@@ -272,3 +273,16 @@ def test_a_restart_does_not_doubt_a_backend_to_which_its_source_gives_no_weight(
     host = Watcher(VIP(WEB, (backend(1), replace(backend(2), weight=weight))), default="", kernel={1: 1, 2: 0})
     host.claim(web(2))
     assert host.weights() == {1: 1, 2: later}
+
+
+def test_the_default_check_marks_no_long_failure_behind_a_vip_that_another_node_checks() -> None:
+    host = Watcher(web(2), default="http:/ready")
+    foreign = replace(web(2, check=HTTP), key=VIPKey.tcp("11.0.0.2", 80))
+    host.table.replace([Claim(web(2)), Claim(foreign, "file", "other", check_kind="http")])
+    host.checked({1: PASSES, 2: FAILS})
+    long_failures = host.steering.long_failures
+    long_failures.resume({key_of_result((foreign.key, key(2)), LONG_FAILURE): b"mark"}, host.now)
+    for _ in range(2):
+        host.now += 61
+        host.decide()
+    assert list(long_failures.own_entries()) == [key_of_result((WEB, key(2)), LONG_FAILURE)]

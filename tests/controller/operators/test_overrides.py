@@ -21,7 +21,8 @@ from pyminuteman.controller.status.snapshot import rfc3339
 from pyminuteman.kv import Assign, GossipStore, SharedKey, open_store
 from pyminuteman.membership import open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
-from pyminuteman.vips.model import BackendKey, InvalidVIPError, VIPKey, VIPName
+from pyminuteman.vips.choosing.containers import BoundKey
+from pyminuteman.vips.model import BackendKey, ContainerKey, InvalidVIPError, VIPKey, VIPName
 from pyminuteman.vips.resolution import BackendTarget
 from tests.support.hostile import nearly
 from tests.support.virtual_time import on_virtual_clock
@@ -254,3 +255,16 @@ async def test_a_cut_is_read_as_a_drain_that_cuts() -> None:
             await overrides.cut(store, target, by="ann", reason="disk", at=5.0)
         found, cut = read_overrides(store.shared()), Override("ann", 5.0, "disk", cuts=True)
         assert (found.node_drains, found.backend_drains, found.weights) == ({NODE: cut}, {(WEB, BACKEND): cut}, {})
+
+
+def test_the_drain_of_a_node_means_no_other_drain() -> None:
+    assert overrides.drain_meant(NODE, {(None, BACKEND): Override("ann", 5.0)}) == NODE
+
+
+@on_virtual_clock
+async def test_a_second_drain_of_a_container_at_the_same_address_replaces_the_first() -> None:
+    target = None, BoundKey(BACKEND.address, BACKEND.port, frozenset({ContainerKey(BACKEND.address, 80, "blue")}))
+    async with opened() as store:
+        await overrides.drain(store, target, by="ann", reason="disk", at=5.0)
+        await overrides.drain(store, target, by="bob", reason="fan", at=6.0)
+        assert read_overrides(store.shared()).backend_drains == {target: Override("bob", 6.0, "fan")}

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from itertools import product
+from itertools import islice, product
 from math import inf
 
 import pytest
 
 from pyminuteman.health.running.lateness import Lateness
 from pyminuteman.health.running.timetable import Timetable
-from pyminuteman.health.running.turns import PLACE_SECONDS, Need, Owner, Turns, descriptor_budget, pace_of, share
+from pyminuteman.health.running.turns import PLACE_SECONDS, Need, Owner, Turns, descriptor_budget, first_delays, pace_of, share
 
 A, B = Owner("a", Need.PLACE), Owner("b", Need.PLACE)
 
@@ -123,3 +123,7 @@ def test_slow_servers_leave_places_for_any_number_of_checks_that_have_a_verdict(
     per_second = backends / 2
     assert per_second * pace_of(int(per_second * 3600), is_confirmed=True).place_seconds == pytest.approx(25)
     assert pace_of(int(per_second * 3600), is_confirmed=False).place_seconds == PLACE_SECONDS
+
+
+def test_many_first_checks_begin_in_waves_of_600_every_half_second() -> None:
+    assert list(islice(first_delays(), 1201)) == [0.0] * 600 + [0.5] * 600 + [1.0]

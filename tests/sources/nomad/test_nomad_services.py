@@ -15,6 +15,7 @@ from pyminuteman.sources.nomad.answers import (
     read_events,
     read_job,
     read_registrations,
+    read_versions,
 )
 from pyminuteman.sources.nomad.services import KEPT_SECONDS, Services
 from pyminuteman.sources.nomad.source import NomadSource
@@ -285,3 +286,54 @@ async def test_a_restore_that_has_forgotten_the_allocations_stops_no_instance(tm
             double.rows, double.allocations, double.index = [], {}, 1
             await trio.sleep(120)
     assert (len(states), source._services.registrations) == (1, {})
+
+
+def test_an_event_changes_an_allocation_only_if_it_is_newer():
+    services = Services()
+    tell(services, 0, {WEB: [row(1)]}, a1=STARTING)
+    services.allocations.hear({"a1": Report("running", version=1)})
+    assert weights(services, 1) == {"web": {}}
+    services.allocations.hear({"a1": Report("running", version=2)})
+    assert weights(services, 2) == {"web": {1: 1}}
+
+
+def test_an_instance_without_a_port_is_refused_and_is_not_halted_when_it_stops(services):
+    services.update({WEB: [row(1), row(2), row(0)]}, {"a0": RUNNING}, 10)
+    (problem,) = services.state(10).problems
+    assert "it has no port" in problem.reason
+    assert tell(services, 11, {WEB: [row(1), row(2)]}) == {"web": {1: 1, 2: 1}}
+
+
+def test_a_malformed_address_of_an_unknown_allocation_is_reported_as_such():
+    reason = located(None, address="not an address")
+    assert "not an address" in reason
+    assert "bridge" not in reason
+
+
+@pytest.mark.parametrize(
+    ("block", "inner"),
+    [({"AddressMode": "alloc"}, {"http": True}), ({"AddressMode": "host"}, {}), ({"Address": "192.0.2.1"}, {})],
+)
+def test_a_service_with_its_hosts_address_or_a_fixed_one_is_not_inside_its_allocation(block, inner):
+    job = {"TaskGroups": [{"Name": "web", "Services": [{"PortLabel": "http", **block}]}]}
+    assert read_allocation(allocation(mode="bridge") | {"TaskGroup": "web", "Job": job}).inner == inner
+
+
+def test_a_list_of_allocations_gives_the_version_of_each():
+    assert read_versions([{"ID": "a1", "ModifyIndex": 7}, {"ID": "a2", "ModifyIndex": 9}]) == {"a1": 7, "a2": 9}
+
+
+@pytest.mark.parametrize(
+    ("state", "is_wanted"),
+    [({"Stop": True}, False), ({"Type": "batch"}, False), ({"Type": "sysbatch"}, False), ({"Type": "service"}, True)],
+)
+def test_a_dead_job_asks_for_its_vip_unless_it_was_stopped_or_has_finished(state, is_wanted):
+    group = {"Count": 1, "Services": [{"Name": "web", "Tags": [f"minuteman.{PRODUCTION}"]}]}
+    assert read_job({"Status": "dead", "TaskGroups": [group], **state}).has("web", PRODUCTION) == is_wanted
+
+
+def test_an_early_answer_about_a_job_does_not_replace_its_review(services):
+    tell(services, 10, {WEB: []})
+    jobs = services.jobs_to_ask(9 + KEPT_SECONDS)
+    services.update_jobs(dict.fromkeys(jobs, Wanted()), 20)
+    assert services.jobs_to_ask(9 + KEPT_SECONDS) == jobs != set()

@@ -8,8 +8,10 @@ from dataclasses import replace
 import pytest
 import trio
 
+from pyminuteman._util.verdict import Verdict
+from pyminuteman.controller.backends.checks.roles import is_primary
 from pyminuteman.controller.backends.checks.verdicts import fitting
-from pyminuteman.controller.backends.evidence.shared_results import LONG_FAILURE, key_of_result
+from pyminuteman.controller.backends.evidence.shared_results import LONG_FAILURE, VIPVerdict, key_of_result
 from pyminuteman.health.checks import CheckFailed, HTTPCheck, TCPCheck
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.views.vips import backends_view
@@ -18,6 +20,7 @@ from pyminuteman.vips.model import Backend, BackendKey
 from pyminuteman.vips.resolution import NO_LAST_RESORT
 from tests.controller.fleet import complaints, open_fleet
 from tests.controller.kernel_rig import API, WEB, vip
+from tests.support.controller.watcher import Watcher
 from tests.support.virtual_time import on_virtual_clock
 
 PRIMARY = HealthCheck("http", path="/primary")
@@ -244,3 +247,23 @@ async def test_a_server_that_was_only_down_gets_no_mark_until_it_answers_wrongly
         fleet.cluster.refusing.discard(12)
         await trio.sleep(65)
         assert len(marks(one)) == 1
+
+
+def test_the_mark_of_a_backend_that_no_source_lists_after_a_restart_is_kept_for_five_minutes():
+    host = Watcher(database())
+    long_failures = host.steering.long_failures
+    stored = {key_of_result((database().key, BackendKey("10.0.0.14", 80)), LONG_FAILURE): b"mark"}
+    long_failures.resume(stored, host.now)
+    for seconds, kept in (299, stored), (2, {}):
+        host.now += seconds
+        host.decide()
+        assert long_failures.entries_beside({}) == kept
+
+
+@pytest.mark.parametrize(
+    ("when_all_fail", "passing", "expected"), [("refuse", [11], True), ("refuse", [11, 12], False), (None, [11], False)]
+)
+def test_a_primary_is_the_only_backend_that_passes_behind_a_vip_that_refuses(when_all_fail, passing, expected):
+    listed = database(when_all_fail=when_all_fail) if when_all_fail else database()
+    verdicts = {(listed.key, BackendKey(f"10.0.0.{host}", 80)): VIPVerdict(Verdict.GOOD) for host in passing}
+    assert is_primary(BackendKey("10.0.0.11", 80), verdicts, Watcher(listed).table) is expected
