@@ -112,7 +112,10 @@ class Site:
 
         is_over = threading.Event()
         for host in HOSTS:
-            thread = threading.Thread(target=keep_asking, args=(host, self.address_of(host, WEB)))
+            address = self.address_of(host, WEB)
+            # The API lists a new VIP a moment before the host has its address.
+            until(lambda: self.get(host, address) == "v0")  # noqa: B023 - called at once
+            thread = threading.Thread(target=keep_asking, args=(host, address))
             thread.start()
             self._stack.callback(thread.join)
         self._stack.callback(is_over.set)

@@ -354,6 +354,8 @@ def test_doctor_mentions_idle_connections_without_nagging(own_host: TracedHost) 
             (finding["severity"], finding["fix"]) for finding in own_host.doctor(*words) if finding["id"] == "limits.idle"
         )
 
+    assert idle() == ("ok", ""), "the host's set-up has raised the timeout"
+    own_host.type("ipvsadm --set 900 0 0")
     assert idle() == ("info", "")
     assert idle("--set", "ipvs.tcp_timeout_seconds=7500", "--set", "cluster.insecure=true") == ("ok", "")
     own_host.type("ipvsadm --set 60 0 0")
