@@ -289,7 +289,8 @@ def test_the_mss_is_clamped_in_a_managed_namespace(new_site: Callable[..., Site]
             site.add_service(vip, 80)
         setup.after_ipvs(VIPS.values(), keys)
         until(lambda: all(1400 < site.ask(HOST, vip, 80, 3)[1] <= 1460 for vip in VIPS.values()), site.rules)
-        assert (setup.restore_rules(), setup.shortcomings()) == (False, [])
+        assert not setup.restore_rules()
+        assert [step.step for step in setup.shortcomings()] == ([] if site.engine == "nft" else ["nftables"])
         site.load("")
         assert site.ask(HOST, VIPS[4], 80)[1] > 1460
         assert setup.restore_rules()

@@ -133,7 +133,7 @@ def host(tmp_path: Path) -> Host:
 
 
 @pytest.mark.trio
-async def test_every_rule_set_is_back_after_a_flush_with_an_event(host: Host) -> None:
+async def test_every_rule_set_is_back_after_a_flush_with_an_event(host: Host, packet_filter: str) -> None:
     async with host.serving(with_a_local_container(), vip(API, 2, 3)) as reconciler:
         await at_rest()
         assert not any("DOCKER" in line for line in host.rules())
@@ -147,7 +147,9 @@ async def test_every_rule_set_is_back_after_a_flush_with_an_event(host: Host) ->
         assert not any("DOCKER" in line for line in host.rules())
         dockers = await host.seconds_to_restore(RULE_SETS[2:], host.start_docker)
         together = await host.seconds_to_restore(RULE_SETS, lambda: (host.flush(), host.start_docker()))
-        assert (host.rules(), reconciler.host_status()) == (rules, [])
+        assert host.rules() == rules
+        problems = [] if packet_filter == "nft" else ["nftables", "shared backends"]  # the status names what iptables lacks
+        assert [step.step for step in reconciler.host_status()] == problems
     print(f"restored after {ours:.2f} s; after Docker's restart {dockers:.2f} s; all at once {together:.2f} s")  # noqa: T201
     # The audit is an hour away, so the watch has done this. A busy or emulated machine needs more than the promised 2 s.
     assert max(ours, dockers, together) < 30
