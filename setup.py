@@ -66,5 +66,5 @@ setup(
     cffi_modules=[f"csrc/modules.py:{package}" for package in ("ipvs", "membership", "health")],
     data_files=[(directory, [path]) for path, directory in shipped.items()],
     cmdclass={"build_py": BuildPy, "build_ext": BuildExt},
-    options={"bdist_wheel": {"py_limited_api": "cp311"}},
+    options={"bdist_wheel": {"py_limited_api": "cp314"}},
 )

@@ -28,7 +28,6 @@ import trustme
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
 from tests.sources.support import SteadyClock, steady_clock
-from tests.support.tools import needs_digit_limit
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 from tests.support.web_server import CUT, Answer, Request, json_answer, web_server
 
@@ -278,7 +277,7 @@ async def test_limits_hold_whatever_the_headers_say() -> None:
         (Answer(200, {}, [b"[", CUT]), "RemoteProtocolError"),
         (Answer(200, {}, [b"{"]), "the answer is not JSON"),
         (Answer(200, {}, [b"\xff"]), "the answer is not JSON"),
-        pytest.param(Answer(200, {}, [b"1" * 5000]), "the answer is not JSON", marks=needs_digit_limit),
+        pytest.param(Answer(200, {}, [b"1" * 5000]), "the answer is not JSON"),
         (Answer(200, {}, [b"[" * 100_000]), "the answer is not JSON"),
         (Answer(200, {"content-encoding": "gzip"}, [gzip.compress(b"1" * 10_000_000)]), "the answer is in encoding 'gzip'"),
     ],

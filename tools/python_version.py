@@ -3,18 +3,17 @@
 import sys
 import sysconfig
 
-_OLDEST = (3, 11)
+_OLDEST = (3, 14)
 _REMEDY = """Install another one beside it, with one of these:
-  apt-get install python3.11-venv python3.11-dev    (Ubuntu 22.04)
-  dnf install python3.11-devel                      (RHEL 9, Amazon Linux 2023)
-  uv python install 3.11                            (any system)
-Then run make with PYTHON=python3.11, or pip in an environment from: python3.11 -m venv DIRECTORY"""
+  apt-get install python3.14-venv python3.14-dev       (where the distribution has it)
+  uv python install --install-dir /opt/python 3.14     (any system)
+Then run make with PYTHON=PATH, or pip in an environment from: PATH -m venv DIRECTORY"""
 
 
 def require_usable_python() -> None:
     """Exit if it is too old or free-threaded."""
     if sys.version_info < _OLDEST:
-        sys.exit(f"pyminuteman needs Python 3.11 or later, and {sys.executable} is 3.{sys.version_info[1]}. {_REMEDY}")
+        sys.exit(f"pyminuteman needs Python 3.14 or later, and {sys.executable} is 3.{sys.version_info[1]}. {_REMEDY}")
     if sysconfig.get_config_var("Py_GIL_DISABLED"):
         sys.exit(f"pyminuteman needs Python's stable ABI, which the free-threaded {sys.executable} lacks. {_REMEDY}")
 

@@ -27,11 +27,11 @@ jobs:
     # The tests are known to work on Debian, which has User-Mode Linux. They create namespaces and mounts, so they need privileges.
     # User-Mode Linux keeps its memory in /dev/shm, and must be able to execute it.
     container:
-      image: debian:12
+      image: python:3.14-bookworm
       options: --privileged --init --tmpfs /dev/shm:rw,exec,size=4g
     steps:
       - name: Install what a clone and make need
-        run: apt-get update && apt-get install -y --no-install-recommends ca-certificates curl git jq make python3
+        run: apt-get update && apt-get install -y --no-install-recommends ca-certificates curl git jq make
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
@@ -51,11 +51,14 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: make demo </dev/null
       # With CI set, the few tests that need root would fail instead of being skipped. The kernel tests must still run.
       - run: CI=false make test ARGS=--kernel-required </dev/null
 
-  # Its programs, its libraries and its old system Python, on the runner's kernel.
+  # Its programs and its libraries, on the runner's kernel.
   almalinux:
     runs-on: ubuntu-24.04
     timeout-minutes: 40
@@ -70,9 +73,9 @@ jobs:
           docker exec alma cp -r /checkout/. /src
       - name: Install what the manual names, and what a server has but the image lacks
         run: |
-          docker exec alma dnf install -y gcc python3.11-devel libnl3-devel openssl-devel nftables
+          docker exec alma dnf install -y gcc python3.14-devel libnl3-devel openssl-devel nftables
           docker exec alma dnf install -y git make kmod iproute iptables-nft ipvsadm procps-ng util-linux
       - name: Install with pip
-        run: docker exec alma sh -ec 'python3.11 -m venv /opt/minuteman; /opt/minuteman/bin/pip install ".[daemon]"; /opt/minuteman/bin/minuteman ipvs list'
+        run: docker exec alma sh -ec 'python3.14 -m venv /opt/minuteman; /opt/minuteman/bin/pip install ".[daemon]"; /opt/minuteman/bin/minuteman ipvs list'
       - run: docker exec alma make demo
       - run: docker exec alma make test ARGS=--kernel-required

@@ -13,7 +13,7 @@ def verifying_context(ca_file: str | None, *, insecure: bool = False) -> ssl.SSL
     """
     context = ssl.create_default_context(cafile=ca_file)
     # These are curl's rules (lib/vtls/openssl.c): an intermediate authority may be the trust anchor, and the strict checks of
-    # RFC 5280 are off. Python's defaults for both flags changed in 3.13.
+    # RFC 5280 are off. Python's default has them on.
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     if insecure:
         context.check_hostname = False

@@ -84,9 +84,6 @@ class Tunnel:
             raise InvalidDestinationError(str(error)) from None
 
 
-# Reading a member from an enum's class is slow in Python 3.11, and programs build destinations by the ten thousand.
-_MASQUERADE: Final = ForwardingMethod.MASQUERADE
-_TUNNEL: Final = ForwardingMethod.TUNNEL
 _NO_ENCAPSULATION: Final = (TunnelType.IPIP, 0, TunnelFlags.NONE)
 _pack_plain: Final = records.PLAIN_DESTINATION.pack
 
@@ -144,7 +141,7 @@ class Destination(records.Packed):
             and type(port) is type(weight) is type(upper_threshold) is type(lower_threshold) is int
             and 0 <= port <= PORT_MAX
             and 0 <= weight <= WEIGHT_MAX
-            and forward is _MASQUERADE
+            and forward is ForwardingMethod.MASQUERADE
             and not (upper_threshold or lower_threshold)
             and tunnel is None
             and ":" not in address
@@ -176,7 +173,7 @@ class Destination(records.Packed):
             tunnel = self.tunnel
             if tunnel is not None:
                 check_kind("tunnel", tunnel, Tunnel, "a Tunnel, such as Tunnel(TunnelType.GUE, 6080)")
-            if forward is _TUNNEL:
+            if forward is ForwardingMethod.TUNNEL:
                 tunnel = tunnel or Tunnel()
                 encapsulation = (tunnel.type, tunnel.port, tunnel.flags)
             elif tunnel is not None:

@@ -27,16 +27,10 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias, Ty
 from pyminuteman._util.arguments import check_kind
 from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError
 
-if TYPE_CHECKING:
-    import typing_extensions
-
-    # The defaults keep a bare ``SharedKey`` valid. Python has them only from 3.13 on, and type checkers always.
-    Value_co = typing_extensions.TypeVar("Value_co", covariant=True, default="SharedValue")
-    # It is invariant, because mypy would otherwise find no common type for two different operations in one call.
-    ChangeT = typing_extensions.TypeVar("ChangeT", default=Any)
-else:
-    Value_co = TypeVar("Value_co", covariant=True)
-    ChangeT = TypeVar("ChangeT")
+# The defaults keep a bare ``SharedKey`` valid.
+Value_co = TypeVar("Value_co", covariant=True, default="SharedValue")
+# It is invariant, because mypy would otherwise find no common type for two different operations in one call.
+ChangeT = TypeVar("ChangeT", default=Any)
 ValueT = TypeVar("ValueT", bound="SharedValue")
 OperationT = TypeVar("OperationT", bound="Operation")
 
@@ -68,7 +62,7 @@ class Kind(IntEnum):
     MAP = 5
 
 
-class SharedKey(NamedTuple, Generic[Value_co, ChangeT]):
+class SharedKey(NamedTuple, Generic[Value_co, ChangeT]):  # noqa: UP046 - the new syntax would infer the variance
     """The key of a shared value or of a map field: its kind and its name.
 
     A key from one of the class methods tells a type checker what it reads as, and which operations apply to it.

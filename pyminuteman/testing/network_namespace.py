@@ -38,8 +38,7 @@ def fresh_network_namespace() -> None:
         PermissionError: the process has no CAP_SYS_ADMIN.
         OSError: the kernel has no network namespaces, or refused another one.
     """
-    if libc().unshare(CLONE_NEWNET) != 0:
-        raise errno_error("unshare(CLONE_NEWNET)")
+    os.unshare(os.CLONE_NEWNET)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", _IFF_UP))
 
@@ -65,8 +64,10 @@ def bring_idle_threads() -> None:
     errors: list[OSError] = []
 
     def move() -> None:
-        if libc().setns(here, CLONE_NEWNET) != 0:
-            errors.append(errno_error("setns"))
+        try:
+            os.setns(here, os.CLONE_NEWNET)
+        except OSError as error:
+            errors.append(error)
         barrier.wait(_MOVE_SECONDS)
 
     try:

@@ -78,8 +78,7 @@ def thread_inside(name: str) -> Iterator[None]:
     """Enter a named namespace temporarily. Sockets and processes created inside stay there."""
 
     def enter(descriptor: int) -> None:
-        if libc().setns(descriptor, CLONE_NEWNET) != 0:
-            raise errno_error(f"setns({name})")
+        os.setns(descriptor, os.CLONE_NEWNET)
 
     with contextlib.ExitStack() as stack:
         # Both are open before the thread moves, so that the way back cannot fail for want of a descriptor.

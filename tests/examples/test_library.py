@@ -40,7 +40,7 @@ def test_the_example_passes_strict_mypy() -> None:
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="pyright runs on node")
 def test_the_example_passes_strict_pyright(tmp_path: Path) -> None:
-    settings = {"typeCheckingMode": "strict", "include": [str(PROGRAM)], "extraPaths": [str(ROOT)], "pythonVersion": "3.11"}
+    settings = {"typeCheckingMode": "strict", "include": [str(PROGRAM)], "extraPaths": [str(ROOT)], "pythonVersion": "3.14"}
     (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
     done = subprocess.run(
         [sys.executable, "-m", "pyright", "--pythonpath", sys.executable, "-p", tmp_path],

@@ -22,6 +22,12 @@ def run(*words: str | Path, cwd: Path = ROOT) -> str:
     return done.stdout
 
 
+def copy_python(prefix: Path) -> None:
+    """Put this Python there, as its users do on a Debian that has an older one."""
+    assert sys.base_prefix != "/usr", "these tests need a Python with a directory of its own, such as uv's or conda-forge's"
+    shutil.copytree(sys.base_prefix, prefix, symlinks=True)
+
+
 def _release(directory: Path) -> None:
     """From a copy of what is tracked, or is new: nothing that was built before may help."""
     copy = directory / "copy"

@@ -22,7 +22,7 @@ import pytest
 from benchmarks.sources.engine_restart import two_hosts
 from pyminuteman.testing.docker_engine import why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
-from tests.packaging.conftest import ROOT, run
+from tests.packaging.conftest import ROOT, copy_python, run
 from tests.support.containment import online
 from tests.support.documents import typed
 from tests.support.tools import needs, tool
@@ -83,7 +83,8 @@ def builder(directory: Path) -> Iterator[list[str]]:
 def build(directory: Path, base: Path) -> Path:
     """Return the archive of the image."""
     with builder(directory) as engine:
-        run(*engine, "docker", "import", "--change", "ENV PIP_CERT=/etc/authorities.crt", base, "base")
+        environment = "ENV PIP_CERT=/etc/authorities.crt PATH=/opt/python/bin:/usr/local/bin:/usr/sbin:/usr/bin"
+        run(*engine, "docker", "import", "--change", environment, base, "base")
         run(*engine, "make", "image", "BASE=base", "ARGS=--network=host")
         run(*engine, "docker", "save", "--output", directory / "image.tar", "minuteman")
     return directory / "image.tar"
@@ -94,6 +95,8 @@ def test_the_documented_steps_work(tmp_path_factory: pytest.TempPathFactory, req
     directory = tmp_path_factory.mktemp("image")
     trust = f"--customize-hook=upload {AUTHORITIES} /etc/authorities.crt"  # an index of packages may be a local mirror
     run(*online(), tool("mmdebstrap"), "--variant=apt", "--dpkgopt=force-unsafe-io", trust, "trixie", directory / "base.tar")
+    copy_python(directory / "opt/python")
+    run("tar", "--append", "--file", directory / "base.tar", "--directory", directory, "./opt/python")
     image = build(directory, directory / "base.tar")
     guest = [sys.executable, "-m", "pyminuteman.testing.kernel_guest", "--mem", "3G", "--timeout", "900"]
     run(*guest, "--rw", directory, "--rw", ROOT, "--", sys.executable, "-m", __name__, image)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import runpy
+import sys
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,15 @@ for place in etc usr var; do
     mount -t overlay overlay -o lowerdir=/$place,upperdir=/run/over/$place/upper,workdir=/run/over/$place/work /$place
 done
 rm -f /var/lib/man-db/auto-update # the index of all of this machine's pages takes longer than all the rest
+# The machine's own Pythons must not decide the result.
+mkdir /run/own
+mount --bind {prefix} /run/own
+rm -f /usr/bin/python3.1[45] /usr/local/bin/python3.1[45]
+mount -t tmpfs none /opt
+! dpkg --force-unsafe-io -i {package} >&2 || exit 1
+[ ! -e /usr/bin/minuteman ]
+mkdir -p /opt/python/any
+mount --bind /run/own /opt/python/any
 dpkg --force-unsafe-io -i {package} >&2
 minuteman --version
 minuteman ipvs info | head -1
@@ -44,8 +54,7 @@ def field(package: Path, name: str) -> str:
 
 
 def test_the_deb_declares_its_dependencies(package: Path) -> None:
-    python, next_python, c_library, *others = field(package, "Depends").split(", ")
-    assert (python, next_python) == ("python3 (>= 3.11)", "python3 (<< 3.15)")
+    c_library, *others = field(package, "Depends").split(", ")
     assert c_library.startswith("libc6 (>= 2.")
     assert others == ["libnl-3-200", "libnl-genl-3-200", "libssl3 | libssl3t64", "nftables", "passwd"]
 
@@ -56,7 +65,7 @@ def test_the_deb_contains_its_imports_and_no_tests(package: Path) -> None:
     assert all(line.split()[1] == "root/root" for line in listed)
     for wanted in ("trio/__init__.py", "click/core.py", "httpx2/__init__.py", "pyminuteman/ipvs/_native.abi3.so"):
         assert f"./usr/lib/minuteman/{wanted}" in names
-    for version in range(11, 15):
+    for version in 14, 15:
         assert [name for name in names if f"/_cffi_backend.cpython-3{version}-" in name]
     unwanted = ("/pytest/", "/hypothesis/", "/mypy/", "/pyminuteman/testing/", "/_tests/", "/tests/")
     assert not [name for name in names if any(part in name for part in unwanted)]
@@ -69,10 +78,11 @@ def test_the_deb_has_the_files_that_the_page_on_prometheus_names(package: Path) 
 
 def test_installed_used_and_purged(package: Path, request: pytest.FixtureRequest) -> None:
     require_guest(request.config)
-    script = SCRIPT.format(package=package, example=ROOT / "examples/vips.d")
+    script = SCRIPT.format(package=package, prefix=sys.base_prefix, example=ROOT / "examples/vips.d")
     done = run_in_guest(["sh", "-c", script], timeout=900, cwd=str(ROOT), ro=[str(package.parent)], rw=[])
     assert done.returncode == 0, (done.stdout, done.stderr)
     assert done.stderr.decode().count("no longer updated, until you reboot this host") == 1
+    assert done.stderr.decode().count("minuteman needs Python 3.14 or 3.15 in") == 1
     version, _, *rest = done.stdout.decode().splitlines()
     assert version == f"minuteman {__version__}"
     assert rest == [

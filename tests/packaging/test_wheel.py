@@ -55,7 +55,7 @@ def test_the_wheel_contains_the_manual_the_units_and_no_tests(wheel: Path) -> No
         assert {name.removeprefix(data) for name in names if name.startswith(data)} >= EXPECTED
         assert archive.read(f"{data}share/man/man8/minuteman.8").startswith(b".TH MINUTEMAN 8")
         assert b".symtab" not in archive.read("pyminuteman/ipvs/_native.abi3.so")
-    assert "cp311-abi3-manylinux" in wheel.name
+    assert "cp314-abi3-manylinux" in wheel.name
     assert OWN_TESTS not in names
     assert not [name for name in names if name.startswith("tests")]
 

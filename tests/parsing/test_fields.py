@@ -12,7 +12,6 @@ from pyminuteman.ipvs import Persistence, ServiceFlags
 from pyminuteman.ipvs.service import flag_names, flags_of, plain_persistence
 from pyminuteman.parsing.fields import Invalid, Place, as_table, choice, closest, get, number, place_text, seconds, short
 from pyminuteman.parsing.ipvs_words import read_flags, read_persistence
-from tests.support.tools import needs_digit_limit
 
 HERE: Place = ("service", 3)
 
@@ -108,7 +107,6 @@ def test_what_is_shown_fits_a_line(value: object) -> None:
     assert short(value).isprintable()
 
 
-@needs_digit_limit
 def test_a_number_that_python_does_not_print() -> None:
     assert short(1 << 100_000) == "(too long to show)"
     assert short("y" * 10**7).endswith("...")

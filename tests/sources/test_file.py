@@ -24,7 +24,6 @@ from pyminuteman.sources.file import FileSource, read_text_as
 from pyminuteman.sources.inotify import Changes
 from pyminuteman.vips.model import VIPKey
 from tests.sources.support import keys, reading, settled, write
-from tests.support.tools import needs_digit_limit
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 UNTIL_ONE = "no VIP is removed until the duplicate is gone"
@@ -121,9 +120,9 @@ async def test_of_two_files_that_claim_a_vip_the_first_by_name_counts_until_it_g
         (b"\xef\xbb\xbf\n\n\xe4", "line 3: this is not UTF-8 text"),
         (b"\0", "line 1: this has a zero byte, so it is not UTF-8 text; save it as UTF-8"),
         ("a = " + "[" * 50_000, "nested too deeply"),
-        pytest.param("x = " + "1" * 5_000, "Exceeds the limit", marks=needs_digit_limit),
+        pytest.param("x = " + "1" * 5_000, "Exceeds the limit"),
         pytest.param(
-            "vip = " + "0x" + "f" * 5_000, "line 1 (vip): vip (too long to show) is not a list", marks=needs_digit_limit
+            "vip = " + "0x" + "f" * 5_000, "line 1 (vip): vip (too long to show) is not a list"
         ),
         ("", "it is empty"),
         (" \n\t\n", "it is empty"),

@@ -15,11 +15,6 @@ from pyminuteman._system.client_identity import user_name
 USER = user_name(os.geteuid())
 """Who runs the tests, and so is named as the author of their changes."""
 
-needs_digit_limit = pytest.mark.skipif(
-    not getattr(sys, "get_int_max_str_digits", int)(),
-    reason="this Python has no limit on the digits of an integer, like 3.11.0rc1 of Ubuntu 22.04",
-)
-
 
 def is_ci() -> bool:
     """Whether everything is expected to be there, and time to be had."""

@@ -168,6 +168,6 @@ def _advice_on_failure() -> str:
             return (
                 f"{advice}.\nThis command's Python is in {path}, and the service cannot see home or temporary directories. "
                 "Install it again in /opt/minuteman, with a Python from /usr or /opt. "
-                "uv puts one there with: uv python install --install-dir /opt/python 3.12"
+                "uv puts one there with: uv python install --install-dir /opt/python 3.14"
             )
     return advice

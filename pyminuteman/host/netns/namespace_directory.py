@@ -198,7 +198,7 @@ def _open_namespace(path: str, identity: int) -> Entry:
     try:
         if os.fstat(descriptor).st_ino != identity:
             raise _UnusableError(f"{path} is being replaced")
-        if fcntl.ioctl(descriptor, _NS_GET_NSTYPE) != CLONE_NEWNET:
+        if fcntl.ioctl(descriptor, _NS_GET_NSTYPE) != os.CLONE_NEWNET:
             raise _UnusableError(f"{path} is a namespace, but not a network namespace")
         return Entry(identity, in_own_thread(enter))
     except OSError as error:

@@ -64,8 +64,10 @@ def enter_open(descriptor: int, netns: str) -> None:
     Raises:
         HostSetupError: It may not be entered, or is not a network namespace.
     """
-    if libc().setns(descriptor, CLONE_NEWNET) != 0:  # os.setns came with Python 3.12
-        raise refused(netns, ctypes.get_errno())
+    try:
+        os.setns(descriptor, os.CLONE_NEWNET)
+    except OSError as error:
+        raise refused(netns, error.errno or 0) from None
 
 
 def refused(netns: str, errno: int) -> HostSetupError:
