@@ -18,7 +18,6 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # for what is shared with the tests
 
@@ -30,7 +29,6 @@ from tests.support.kernel import ip
 
 VIP = "11.0.0.1"
 PORTS_A_CLIENT = 50_000
-T = TypeVar("T")
 
 
 def checksum(data: bytes) -> int:
@@ -47,7 +45,7 @@ def syn(number: int) -> bytes:
     return struct.pack("!BBHHHBBH4s4s", 0x45, 0, 40, 1, 0, 64, 6, 0, client, vip) + tcp
 
 
-def timed(call: Callable[[], T]) -> tuple[float, T]:
+def timed[T](call: Callable[[], T]) -> tuple[float, T]:
     began = time.process_time()
     result = call()
     return time.process_time() - began, result

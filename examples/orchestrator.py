@@ -44,19 +44,19 @@ def system_call(*arguments: int | None) -> int:
 class Process:
     """A running copy. It need not be our child, because an earlier run may have started it."""
 
-    def __init__(self, pid: int, child: "subprocess.Popen[bytes] | None" = None) -> None:
+    def __init__(self, pid: int, child: subprocess.Popen[bytes] | None = None) -> None:
         self.pid, self.child = pid, child
         self.handle = system_call(PIDFD_OPEN, pid, 0)  # unlike the number, it never comes to mean another process
 
     @classmethod
-    def start(cls, command: list[str], mark: Path) -> "Process":
+    def start(cls, command: list[str], mark: Path) -> Process:
         """Start a copy with an empty file as its standard input, by which later runs find it."""
         with mark.open("w+") as stdin:
             child = subprocess.Popen(command, stdin=stdin, start_new_session=True)  # so it does not get the terminal's Ctrl-C
         return cls(child.pid, child)
 
     @classmethod
-    def find(cls, mark: Path) -> "Process | None":
+    def find(cls, mark: Path) -> Process | None:
         """The copy that was started with this file, if it still runs."""
         for pid in (int(path.name) for path in Path("/proc").glob("[0-9]*")):
             with contextlib.suppress(OSError):
@@ -83,7 +83,7 @@ class Process:
 class Service:
     """The copies of one server, each on a port of its own."""
 
-    def __init__(self, node: "Node | AsyncDaemonClient", options: argparse.Namespace) -> None:
+    def __init__(self, node: Node | AsyncDaemonClient, options: argparse.Namespace) -> None:
         self.node, self.options = node, options
         self.marks = Path(f"/run/orchestrator-{options.address}-{options.vip}-{options.port}")
         self.marks.mkdir(exist_ok=True)
@@ -154,7 +154,7 @@ class Service:
                 await process.wait()
 
 
-def balancer(options: argparse.Namespace) -> "contextlib.AbstractAsyncContextManager[Node | AsyncDaemonClient]":
+def balancer(options: argparse.Namespace) -> contextlib.AbstractAsyncContextManager[Node | AsyncDaemonClient]:
     """A client of this host's daemon, or a node of our own."""
     if options.daemon:
         from pyminuteman.api.async_client import AsyncDaemonClient  # noqa: PLC0415 - it needs the extra "client"

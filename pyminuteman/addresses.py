@@ -39,7 +39,7 @@ def parse_address(text: Address) -> tuple[int, bytes]:
     family = IPV6 if ":" in text else IPV4
     try:
         return family, inet_pton(family, text)
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         raise ValueError(f"{text!r:.80} is not an IP address") from None
 
 
@@ -60,7 +60,7 @@ def canonical_address(address: Address) -> str:
     if type(address) is str and ":" not in address:  # the usual case, without a further call
         try:
             return _shared_address(IPV4, inet_pton(IPV4, address))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # the parser words the error
     return _shared_address(*parse_address(address))
 

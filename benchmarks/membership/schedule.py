@@ -85,7 +85,7 @@ def expected_lines(effort: Effort, peer_has_neighbours: bool) -> int:
 
 def measure_block(
     make_cluster: Callable[[], Cluster], effort: Effort, block: int, progress: Progress
-) -> Generator[tuple[str, list[Record]], None, None]:
+) -> Generator[tuple[str, list[Record]]]:
     """Measure a block's share of everything; yields each scenario's name and records as soon as there are any."""
     if "cold-start" in effort.parts:
         with make_cluster() as cluster:

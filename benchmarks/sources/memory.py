@@ -6,12 +6,9 @@ import gc
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def memory_peak_mib(work: Callable[[], T]) -> tuple[float, T]:
+def memory_peak_mib[T](work: Callable[[], T]) -> tuple[float, T]:
     """How much more memory this process had at the work's peak than before it, in MiB; and what the work returned.
 
     Memory that was freed before and is used again does not show: call it first.

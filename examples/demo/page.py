@@ -76,7 +76,7 @@ class PageServer(ThreadingHTTPServer):
                 except queue.Full:
                     self._streams.pop(number, None)
 
-    def answer(self, name: str, request: bytes) -> Generator[bytes, None, None]:
+    def answer(self, name: str, request: bytes) -> Generator[bytes]:
         """What that node's daemon answers, piece by piece; nothing when it does not run."""
         if not self._heard.wait(_READY_SECONDS):
             return
@@ -88,7 +88,7 @@ class PageServer(ThreadingHTTPServer):
             while piece := stream.get(timeout=_SILENCE_SECONDS):
                 yield piece
             ended = True
-        except (queue.Empty, OSError):  # it is silent, or the cluster has ended
+        except queue.Empty, OSError:  # it is silent, or the cluster has ended
             return
         finally:
             self._streams.pop(number, None)

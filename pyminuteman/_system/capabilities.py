@@ -15,11 +15,9 @@ from dataclasses import dataclass
 from enum import IntEnum
 from errno import EAGAIN
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from pyminuteman._system.libc import errno_error, libc
-
-T = TypeVar("T")
 
 # linux/prctl.h
 _PR_SET_KEEPCAPS: Final = 8
@@ -149,7 +147,7 @@ def drop_all_capabilities() -> None:
         set_no_new_privs()
 
 
-def in_own_thread(work: Callable[[], T]) -> T:
+def in_own_thread[T](work: Callable[[], T]) -> T:
     """Run ``work`` in a new thread and wait for it, so that changes to namespaces or privileges end with that thread.
 
     Raises:

@@ -16,5 +16,5 @@ def require_blake2() -> None:
     """Raise ConfigurationError if the hash cannot be used."""
     try:
         hashlib.blake2b(digest_size=8)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ConfigurationError(None, "", _REASON) from None

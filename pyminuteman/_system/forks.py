@@ -7,7 +7,7 @@ lives.
 from __future__ import annotations
 
 import os
-from typing import Protocol, TypeVar
+from typing import Protocol
 from weakref import WeakSet
 
 
@@ -16,11 +16,10 @@ class _File(Protocol):
         """The descriptor, or -1 once it is closed."""
 
 
-_FileT = TypeVar("_FileT", bound=_File)
 _files: WeakSet[_File] = WeakSet()
 
 
-def close_on_fork(file: _FileT) -> _FileT:
+def close_on_fork[FileT: _File](file: FileT) -> FileT:
     """Make every forked child give up its copy of ``file``. Return ``file``."""
     _files.add(file)
     return file

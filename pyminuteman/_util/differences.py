@@ -9,15 +9,12 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping
 from itertools import compress, islice
 from operator import is_not
-from typing import Final, Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
+from typing import Final
 
 _MISSING: Final = object()
 
 
-def differences(before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V], list[K]]:
+def differences[K: Hashable, V](before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V], list[K]]:
     """The items that are new or have another value, in the order of ``after``, and the keys that have gone."""
     if before == after:
         return {}, []  # the usual case, in one pass instead of four
@@ -26,12 +23,14 @@ def differences(before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V]
     # This puts the old values into the order of the new ones, and the keys that have gone behind them.
     aligned = dict.fromkeys(after, _MISSING)
     aligned.update(before)
-    replaced = compress(zip(after.items(), aligned.values(), strict=False), map(is_not, after.values(), aligned.values()))
+    replaced = compress(
+        zip(after.items(), aligned.values(), strict=False), map(is_not, after.values(), aligned.values(), strict=False)
+    )
     changed = {key: value for (key, value), old in replaced if old is _MISSING or old != value}
     return changed, list(islice(aligned, len(after), None))
 
 
-class LastSeen(Generic[K, V]):
+class LastSeen[K: Hashable, V]:
     """A copy of a mapping as it was at the last look. It is empty at first."""
 
     def __init__(self) -> None:

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 import trio
 
 from pyminuteman._util.home_process import HomeProcess
 from pyminuteman._util.locks import holding
 from pyminuteman.errors import NoTrioLoop
-
-T = TypeVar("T")
 
 
 class HomeLoop:
@@ -33,7 +30,7 @@ class HomeLoop:
     def why_inherited(self) -> str:
         return f"this {self._what} was opened before a fork, and works only in the parent process. Open one after the fork"
 
-    def locked(self, call: Callable[[], T]) -> T:
+    def locked[T](self, call: Callable[[], T]) -> T:
         """Make a call that reads or changes the object's state, while no other thread does."""
         if not self._process.is_current:
             raise self._error(self.why_inherited)

@@ -7,12 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from threading import RLock
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def holding(lock: RLock, call: Callable[[], T], seconds: float = -1, otherwise: Callable[[], T] | None = None) -> T:
+def holding[T](lock: RLock, call: Callable[[], T], seconds: float = -1, otherwise: Callable[[], T] | None = None) -> T:
     """Make a call with the lock held. If it is not free within ``seconds``, call ``otherwise``, which must be given then."""
     try:
         if lock.acquire(True, seconds):

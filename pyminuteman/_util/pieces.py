@@ -12,7 +12,7 @@ T = TypeVar("T")
 Pieces: TypeAlias = Generator[None, None, T]
 
 
-def at_once(pieces: Pieces[T]) -> T:
+def at_once[T](pieces: Pieces[T]) -> T:
     """Run the generator to completion and return its result."""
     while True:
         try:

@@ -6,13 +6,11 @@ A C thread keeps sending heartbeats while the event loop is blocked, usually for
 from __future__ import annotations
 
 import time
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
 from pyminuteman._util.pieces import Pieces
-
-T = TypeVar("T")
 
 SLICE_SECONDS: Final = 0.005
 """Short, because several tasks may each use a slice before a waiting task gets to run.
@@ -57,7 +55,7 @@ class Rest:
             await trio.lowlevel.checkpoint()
 
 
-async def in_slices(pieces: Pieces[T]) -> T:
+async def in_slices[T](pieces: Pieces[T]) -> T:
     """Run a long computation, yielding to other tasks after each slice."""
     turn = TimeSlice()
     while True:

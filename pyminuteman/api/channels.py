@@ -294,7 +294,7 @@ class Channels:
     def _give_up(self) -> NoReturn:
         raise no_turn(self._timeout_seconds)
 
-    def lines(self, path: str) -> Generator[bytes, None, None]:
+    def lines(self, path: str) -> Generator[bytes]:
         """The lines of an event stream. Its channel counts as one of these while it lasts."""
         _forks.catch_up()
         channel = Channel(self._path, self._timeout_seconds)

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self
 from urllib.parse import quote, urlencode
 
 from pyminuteman.api.channels import Channels, now
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from pyminuteman.api.verbs import Call, Steps
     from pyminuteman.vips.model import VIP, Backend
 
-T = TypeVar("T")
 DEFAULT_SOCKET: Final = Path("/run/minuteman/api.sock")
 _WAIT_SECONDS: Final = 60.0
 
@@ -178,7 +177,7 @@ class DaemonClient:
                     yield {"kind": kind, **_parse(value.encode(), self._path)}
         raise stream_ended()
 
-    def _run(self, steps: Steps[T]) -> T:
+    def _run[T](self, steps: Steps[T]) -> T:
         from pyminuteman.api import verbs  # noqa: PLC0415
 
         try:
@@ -217,5 +216,5 @@ class DaemonClient:
 def _parse(body: bytes, path: Path) -> Any:
     try:
         return json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise DaemonUnreachable(f"the server at {path} is not minuteman: its response is not JSON") from None

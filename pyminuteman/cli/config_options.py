@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from pyminuteman._util.urls import quotable
-from pyminuteman.cli.options import PATH, Verb
+from pyminuteman.cli.options import PATH
 from pyminuteman.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def _pairs(_context: click.Context, _parameter: click.Parameter, texts: tuple[st
     return pairs
 
 
-def settings(verb: Verb) -> Verb:
+def settings[Verb: Callable[..., Any]](verb: Verb) -> Verb:
     """Add ``--set``, passed as ``overrides`` for :func:`pyminuteman.config.load.load_config`."""
     option = click.option(
         "--set",

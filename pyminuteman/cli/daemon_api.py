@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -11,7 +11,6 @@ from pyminuteman.api.client import DEFAULT_SOCKET, DaemonClient
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.cli.options import PATH
 
-T = TypeVar("T")
 _VERSION: Final = 1
 _TEXT_MAX: Final = 600
 
@@ -29,7 +28,7 @@ socket_option: Final = click.option(
 """``--socket``; the verb gets it as ``path``."""
 
 
-def ask(client: DaemonClient, route: str, view: Callable[[Any], T], **query: str | None) -> tuple[Any, T]:
+def ask[T](client: DaemonClient, route: str, view: Callable[[Any], T], **query: str | None) -> tuple[Any, T]:
     """Fetch a version 1 route; return the response and ``view`` of it.
 
     ``query`` asks for only a part, and its values may be None. The daemon may send more, so ``view`` must still choose.

@@ -5,13 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
 from pyminuteman.parsing import typed
-
-Verb = TypeVar("Verb", bound=Callable[..., Any])
 
 PATH: Final = click.Path(readable=False, path_type=Path)
 """A path that click does not check for readability: the code that opens it gives a better error."""
@@ -74,7 +72,7 @@ class WholeSeconds(Number):
         return super().convert(typed.whole_seconds(value) or value, param, ctx)
 
 
-def output(*choices: str) -> Callable[[Verb], Verb]:
+def output[Verb: Callable[..., Any]](*choices: str) -> Callable[[Verb], Verb]:
     """The ``-o`` option; the first choice is the default."""
     return click.option(
         "-o", "--output", "form", type=click.Choice(choices), default=choices[0], show_default=True, help="The output format."

@@ -118,7 +118,7 @@ def _wait_for(application: Application, path: Path, wait: float) -> None:
             with DaemonClient(path, timeout_seconds=max(0.1, min(5.0, wait))) as client:
                 _check_daemon(client)
                 return
-        except (DaemonUnreachable, DaemonRefused):  # refused: still starting
+        except DaemonUnreachable, DaemonRefused:  # refused: still starting
             if application.clock() >= end:
                 raise
         application.sleep(_PAUSE_SECONDS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pyminuteman.config.checks import check
 from pyminuteman.config.settings import KEYS, SECTIONS, Configuration, EtcdConfig, StoreConfig
@@ -18,8 +18,6 @@ from pyminuteman.parsing.fields import Invalid, Place, as_table, get, tables
 from pyminuteman.parsing.readers import Reader
 from pyminuteman.vips.naming.allocation import IPV4_NETWORK, IPV4_RANGE, MESOS_NETWORK, default_ipv4_range
 from pyminuteman.vips.policy import Policy, Rule
-
-T = TypeVar("T")
 
 _SOURCES_MAX: Final = 1000
 _RULES_MAX: Final = 10_000
@@ -82,13 +80,13 @@ def _table(outer: Mapping[str, Any], place: Place, kind: str) -> Mapping[str, An
     return as_table(outer.get(str(place[-1]), {}), place, [*KEYS[kind], *_INNER.get(kind, ())])
 
 
-def _section(make: Callable[..., T], kind: str, outer: Mapping[str, Any]) -> T:
+def _section[T](make: Callable[..., T], kind: str, outer: Mapping[str, Any]) -> T:
     """Build a section that occurs once."""
     place = tuple(kind.split("."))
     return _build(make, kind, _table(outer, place, kind), place)
 
 
-def _build(make: Callable[..., T], kind: str, table: Mapping[str, Any], place: Place, **inner: Any) -> T:
+def _build[T](make: Callable[..., T], kind: str, table: Mapping[str, Any], place: Place, **inner: Any) -> T:
     """Build a settings object from a table's keys and its already built subtables."""
     values = {key: reader.read(table[key], (*place, key)) for key, reader in KEYS[kind].items() if key in table}
     try:

@@ -65,14 +65,14 @@ class User:
         name, colon, group = text.partition(":")
         try:
             entry = pwd.getpwuid(int(name)) if name.isascii() and name.isdigit() else pwd.getpwnam(name)
-        except (KeyError, ValueError, OverflowError):
+        except KeyError, ValueError, OverflowError:
             how = "create it with systemd-sysusers, or with useradd --system --no-create-home"
             raise ConfigurationError(None, "user", f"there is no user {name!r}; {how}") from None
         gid = entry.pw_gid
         if colon:
             try:
                 gid = (grp.getgrgid(int(group)) if group.isascii() and group.isdigit() else grp.getgrnam(group)).gr_gid
-            except (KeyError, ValueError, OverflowError):
+            except KeyError, ValueError, OverflowError:
                 raise ConfigurationError(None, "user", f"there is no group {group!r}") from None
         if entry.pw_uid == 0:
             raise ConfigurationError(None, "user", f"{name!r} is root; leave the user out to stay root")

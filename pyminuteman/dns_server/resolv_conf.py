@@ -52,7 +52,7 @@ def _lines(keyword: str, text: str) -> list[list[str]]:
 def _address(word: str) -> str | None:
     try:
         return str(IPv6Address(word)) if ":" in word else socket.inet_ntoa(socket.inet_aton(word))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

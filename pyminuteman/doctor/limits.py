@@ -171,7 +171,7 @@ def check_idle_connections(configured_seconds: int, netns: str | None = None) ->
     try:
         with IPVSTable(scope=Scope.services(()), netns=netns) as table:
             timeout = configured_seconds or table.timeouts().tcp
-    except (IPVSUnavailableError, NotPermitted):  # other findings report these
+    except IPVSUnavailableError, NotPermitted:  # other findings report these
         timeout = configured_seconds or idle_timeout.DEFAULT_SECONDS
     keepalive = int(read_sysctl("net.ipv4.tcp_keepalive_time", netns) or 0)
     if not keepalive:

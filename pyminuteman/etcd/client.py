@@ -276,13 +276,13 @@ class EtcdClient:
 
     # -- endpoints --
 
-    async def _request(self, path: str, body: object, read: Callable[[object], T]) -> T:
+    async def _request[T](self, path: str, body: object, read: Callable[[object], T]) -> T:
         async def attempt(client: HttpClient, _name: str, headers: dict[str, str]) -> T:
             return read(await client.json("POST", path, body=body, headers=headers))
 
         return await self._try_each(attempt)
 
-    async def _try_each(self, attempt: Attempt[T]) -> T:
+    async def _try_each[T](self, attempt: Attempt[T]) -> T:
         reasons: list[str] = []
         unusable = 0
         deadline = trio.current_time() + _TIMEOUTS_PER_REQUEST * self.options.timeout_seconds
@@ -309,7 +309,7 @@ class EtcdClient:
             raise EtcdAnswerInvalid("; ".join(reasons))
         raise EtcdUnavailable("; ".join(reasons))
 
-    async def _authenticated(self, attempt: Attempt[T], client: HttpClient, name: str) -> T:
+    async def _authenticated[T](self, attempt: Attempt[T], client: HttpClient, name: str) -> T:
         try:
             return await _with_etcd_errors(attempt, client, name, self._headers())
         except EtcdError as error:
@@ -328,7 +328,7 @@ class EtcdClient:
         return {"authorization": self._token} if self._token else {}
 
 
-async def _with_etcd_errors(attempt: Attempt[T], client: HttpClient, name: str, headers: dict[str, str]) -> T:
+async def _with_etcd_errors[T](attempt: Attempt[T], client: HttpClient, name: str, headers: dict[str, str]) -> T:
     """Run an attempt, and convert failures to an EtcdError that names the endpoint."""
     try:
         return await attempt(client, name, headers)
@@ -343,5 +343,5 @@ async def _with_etcd_errors(attempt: Attempt[T], client: HttpClient, name: str, 
 def _decode(line: bytes) -> object:
     try:
         return json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise EtcdAnswerInvalid("a message of the watch is not JSON") from None

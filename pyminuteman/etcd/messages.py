@@ -292,7 +292,7 @@ def read_refusal(status: int, body: str) -> EtcdError:
         )
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = None
     return _refusal(document if isinstance(document, dict) else {}, status)
 
@@ -389,7 +389,7 @@ def _digits(fields: Mapping[str, object], name: str, maximum: int) -> int:
 def _bytes(fields: Mapping[str, object], name: str) -> bytes:
     try:
         return base64.b64decode(_text(fields, name), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise EtcdAnswerInvalid(f"{name} is not base64") from None
 
 

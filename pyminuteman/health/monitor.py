@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 from itertools import islice
 from operator import itemgetter
 from random import Random
-from typing import Any, Final, Generic, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import trio
 
@@ -39,8 +39,6 @@ from pyminuteman.health.running.turns import Turns, descriptor_budget, first_del
 
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
 _CONCURRENCY_MAX: Final = 10_000
 _NEWS_MAX: Final = 128
@@ -49,7 +47,7 @@ _STOPPED: Final = "this monitor has stopped, because an exception interrupted wa
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
 
 
-class Monitor(Generic[K]):
+class Monitor[K: Hashable]:
     """A runner of health checks, returned by :func:`open_monitor`. ``K`` is the type of your backend keys."""
 
     def __init__(self, nursery: trio.Nursery, dice: Random, concurrency: int) -> None:
@@ -208,7 +206,7 @@ class Monitor(Generic[K]):
             **{f"{name}_total": count for name, count in counts.items()},
         }
 
-    def _locked(self, call: Callable[[], T]) -> T:
+    def _locked[T](self, call: Callable[[], T]) -> T:
         if self._has_stopped:
             raise MinutemanError(_STOPPED)
         return self._home.locked(call)

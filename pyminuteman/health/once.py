@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -11,12 +11,10 @@ from pyminuteman.health.monitor import Target
 from pyminuteman.health.results import Result
 from pyminuteman.health.running.attempts import attempt
 
-K = TypeVar("K")
-
 _AT_ONCE: Final = 16
 
 
-async def passing(targets: Mapping[K, Target]) -> list[K]:
+async def passing[K](targets: Mapping[K, Target]) -> list[K]:
     """The keys of the checks that pass."""
     waiting, passed = list(targets.items()), []
 

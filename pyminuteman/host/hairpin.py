@@ -45,7 +45,7 @@ def lacks_docker_proxy(backends: Iterable[str]) -> bool:
         bridge = _INDEX.pack(socket.if_nametoindex("docker0"))
         payloads = request(_GET_LINK, DUMP, _LINK.pack(_AF_BRIDGE, 0, 0, 0, 0))
         ours = set(map(_bridge_ports().get, backends))
-    except (OSError, HostSetupError):
+    except OSError, HostSetupError:
         return False
     links = {_LINK.unpack_from(payload)[2]: attributes(payload, _LINK.size) for payload in payloads}
     ports = {index for index, link in links.items() if link.get(_IFLA_MASTER) == bridge and _IFLA_PROTINFO in link} - ours

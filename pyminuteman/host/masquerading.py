@@ -39,6 +39,6 @@ def _device_towards(netns: str | None, address: str) -> int | None:
     ask = partial(netlink.request, messages.GET_ROUTE, netlink.ACKNOWLEDGE, messages.lookup_query(address))
     try:
         (answer,) = in_namespace(netns, ask)
-    except (OSError, HostSetupError):
+    except OSError, HostSetupError:
         return None
     return messages.device_of(answer)

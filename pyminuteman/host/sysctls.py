@@ -140,7 +140,7 @@ def read_sysctl(name: str, netns: str | None = None) -> str | None:
         try:
             with open(path, encoding="ascii", errors="replace") as file:  # noqa: PTH123 - a file of the kernel
                 return " ".join(file.read(_VALUE_MAX).split())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except OSError as error:
             raise HostSetupError("sysctls", f"{name} cannot be read: {error.strerror}") from error

@@ -148,7 +148,7 @@ class Destination(records.Packed):
         ):
             try:
                 raw = inet_pton(IPV4, address)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass
             else:
                 if 0 < raw[0] < _FIRST_MULTICAST_BYTE:

@@ -11,14 +11,12 @@ Pure. What we print equals ``ipvsadm -Sn`` (1.31) byte for byte, including what 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from pyminuteman.addresses import IPV4, IPV6, format_endpoint
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod, TunnelFlags, TunnelType
 from pyminuteman.ipvs.service import Protocol, Service, ServiceFlags, ServiceKey, key_of
 from pyminuteman.ipvs.snapshot import Desired, Snapshot
-
-Row = TypeVar("Row")
 
 _LETTERS: Final = {Protocol.TCP: "-t", Protocol.UDP: "-u", Protocol.SCTP: "--sctp-service"}
 _FORWARDS: Final = {ForwardingMethod.MASQUERADE: " -m", ForwardingMethod.TUNNEL: " -i"}  # "-g" for all others, as ipvsadm does
@@ -141,7 +139,7 @@ def _destination_numbers(destination: Destination) -> tuple[int, ...]:
     return (destination.family, *_words(destination.packed[2:18]), destination.port)
 
 
-def _sort(rows: list[Row], order: Callable[[Row, Row], int], numbers: Callable[[Row], tuple[int, ...]]) -> list[Row]:
+def _sort[Row](rows: list[Row], order: Callable[[Row, Row], int], numbers: Callable[[Row], tuple[int, ...]]) -> list[Row]:
     """Sort by ``order``. As a fast path, sort by ``numbers`` when no difference between them is large enough to wrap."""
     keys = list(map(numbers, rows))
     columns = list(zip(*keys, strict=True))
@@ -151,7 +149,7 @@ def _sort(rows: list[Row], order: Callable[[Row, Row], int], numbers: Callable[[
     return _merge_sort(rows, order)
 
 
-def _merge_sort(rows: list[Row], order: Callable[[Row, Row], int]) -> list[Row]:
+def _merge_sort[Row](rows: list[Row], order: Callable[[Row, Row], int]) -> list[Row]:
     """Sort as glibc's qsort does (up to 2.36, and again from 2.41): merge sort, the smaller half first, ties from the left.
 
     The order is not transitive (see the module docstring): the algorithm decides the outcome, so it must be the same one.

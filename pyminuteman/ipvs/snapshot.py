@@ -215,7 +215,7 @@ def pack_service(service: Service, destinations: Collection[Destination]) -> Ent
     try:
         rows = sorted([destination.packed for destination in destinations])
         flat = b"".join(rows)
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         rows, flat = [], b"?"
     if len(flat) != len(rows) * DESTINATION_SIZE:
         raise InvalidDestinationError(f"{service.key}: expected a collection of Destination, not {destinations!r:.80}")

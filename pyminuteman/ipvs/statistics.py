@@ -6,29 +6,26 @@ from collections.abc import Collection, ItemsView, Iterator, Mapping, ValuesView
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from operator import itemgetter
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.records import COUNTERS, DESTINATION_SIZE, destination_keys
 from pyminuteman.ipvs.service import Service, ServiceKey
 
-_Default = TypeVar("_Default")
-_Value = TypeVar("_Value")
 
-
-class ByService(dict[ServiceKey, _Value]):
+class ByService[ValueT](dict[ServiceKey, ValueT]):
     """Values by the keys of services. A :class:`Service` finds the value of its key, whatever its settings are."""
 
-    def __getitem__(self, key: ServiceKey | Service) -> _Value:
+    def __getitem__(self, key: ServiceKey | Service) -> ValueT:
         return super().__getitem__(_as_key(key))
 
     def __contains__(self, key: object) -> bool:
         return super().__contains__(_as_key(key))
 
     @overload
-    def get(self, key: ServiceKey | Service, default: None = None, /) -> _Value | None: ...
+    def get(self, key: ServiceKey | Service, default: None = None, /) -> ValueT | None: ...
     @overload
-    def get(self, key: ServiceKey | Service, default: _Default, /) -> _Value | _Default: ...
+    def get[DefaultT](self, key: ServiceKey | Service, default: DefaultT, /) -> ValueT | DefaultT: ...
     def get(self, key: ServiceKey | Service, default: Any = None, /) -> Any:
         return super().get(_as_key(key), default)
 

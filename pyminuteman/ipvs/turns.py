@@ -12,13 +12,11 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
-from typing import Any, Final, NoReturn, TypeVar, cast
+from typing import Any, Final, NoReturn, cast
 from weakref import WeakSet
 
 from pyminuteman._util.home_process import AfterFork
 from pyminuteman.ipvs.errors import TableBusy
-
-_Method = TypeVar("_Method", bound=Callable[..., Any])
 
 WAIT_SECONDS: Final = 60.0
 """Loading 100,000 destinations takes about a second. So a longer wait is one for a callback, which may be waiting for us."""
@@ -59,7 +57,7 @@ class TakesTurns:
             in_turn(lambda _: None)(self)
 
 
-def in_turn(method: _Method) -> _Method:
+def in_turn[MethodT: Callable[..., Any]](method: MethodT) -> MethodT:
     """Run a method while no other call of its object runs. It raises ValueError once the object is closed."""
 
     @wraps(method)
@@ -92,7 +90,7 @@ def in_turn(method: _Method) -> _Method:
             except RuntimeError:  # the wait has ended without the lock
                 pass
 
-    return cast("_Method", call)
+    return cast("MethodT", call)
 
 
 def _after_fork() -> None:

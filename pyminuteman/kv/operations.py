@@ -62,7 +62,7 @@ class Kind(IntEnum):
     MAP = 5
 
 
-class SharedKey(NamedTuple, Generic[Value_co, ChangeT]):  # noqa: UP046 - the new syntax would infer the variance
+class SharedKey(NamedTuple, Generic[Value_co, ChangeT]):
     """The key of a shared value or of a map field: its kind and its name.
 
     A key from one of the class methods tells a type checker what it reads as, and which operations apply to it.

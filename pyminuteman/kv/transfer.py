@@ -212,5 +212,5 @@ def _bytes(value: object, where: str) -> bytes:
         raise ConfigurationError(None, where, "not a base64 string")
     try:
         return base64.b64decode(value, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise ConfigurationError(None, where, f"{value!r:.40} is not base64") from None

@@ -286,7 +286,7 @@ def _ids(packed: bytes) -> tuple[NodeId, ...]:
     if not isinstance(packed, bytes) or len(packed) % NodeId.SIZE or len(packed) > _NEIGHBOURS_MAX * NodeId.SIZE:
         raise ValueError("node ids")
     ids = tuple(map(shared_id, _ID.findall(packed)))
-    if any(map(ge, ids, ids[1:])):
+    if any(map(ge, ids, ids[1:], strict=False)):
         raise ValueError("node ids out of order")
     return ids
 

@@ -39,7 +39,7 @@ class EventStream(Handle):
         while True:
             try:
                 return self.receive_nowait()
-            except (trio.EndOfChannel, trio.ClosedResourceError):
+            except trio.EndOfChannel, trio.ClosedResourceError:
                 raise StopAsyncIteration from None
             except trio.WouldBlock:
                 pass

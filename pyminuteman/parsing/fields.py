@@ -165,7 +165,7 @@ def short(value: object, *, may_be_vip: bool = True) -> str:
             text = repr(quotable(value, may_be_vip=may_be_vip)[:_SHOWN])
         else:
             text = quotable(repr(value), may_be_vip=may_be_vip)
-    except (ValueError, RecursionError):  # Python prints no number of thousands of digits, and no list that deep
+    except ValueError, RecursionError:  # Python prints no number of thousands of digits, and no list that deep
         return "(too long to show)"
     return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."
 

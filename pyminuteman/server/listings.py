@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import trio
 from starlette.requests import Request
@@ -24,7 +24,6 @@ from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.choosing.host_names import parse_backend
 from pyminuteman.vips.model import VIPKey
 
-T = TypeVar("T")
 _THREADS: Final = 2
 
 
@@ -94,7 +93,7 @@ class Listings:
         seen = await self._status.with_statistics(seen, services, all_totals=True)
         return await self._respond(request, partial(statistics_view, of=services), seen)
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
 
     async def _respond(self, request: Request, view: Callable[[Observation], object], observation: Observation) -> Response:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from hashlib import blake2b
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import trio
 
@@ -19,9 +19,6 @@ _TURN_SECONDS: Final = 0.001
 _PAUSE_SECONDS: Final = 0.0001
 _PIECE_BYTES: Final = 256 * 1024
 """Large enough for its own memory mapping (:mod:`pyminuteman.daemon.heap`), small enough to copy quickly."""
-
-
-T = TypeVar("T")
 
 
 def gather(pieces: Iterable[bytes]) -> Body:
@@ -50,7 +47,7 @@ def gather(pieces: Iterable[bytes]) -> Body:
     return Body(tuple(chunks), f'"{digest.hexdigest()}"')
 
 
-async def in_thread(make: Callable[[T], Iterable[bytes]], observation: T, limiter: trio.CapacityLimiter) -> Body:
+async def in_thread[T](make: Callable[[T], Iterable[bytes]], observation: T, limiter: trio.CapacityLimiter) -> Body:
     """Render ``make(observation)`` in a worker thread."""
 
     def work() -> Body:
@@ -59,7 +56,7 @@ async def in_thread(make: Callable[[T], Iterable[bytes]], observation: T, limite
     return await trio.to_thread.run_sync(work, limiter=limiter, abandon_on_cancel=True)
 
 
-class CachedBody(Generic[T]):
+class CachedBody[T]:
     """The cached body of one route.
 
     Args:

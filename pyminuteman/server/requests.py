@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from starlette.requests import Request
 
@@ -21,7 +21,6 @@ from pyminuteman.views.targets import BadTarget, checked_reason, find_backend, f
 from pyminuteman.vips.model import WEIGHT_MAX
 from pyminuteman.vips.resolution import BackendTarget
 
-T = TypeVar("T")
 _PLAN_ID: Final = re.compile("[0-9a-f]{16}")
 _WAIT_TARGETS: Final = {
     "balanced": ("source",),
@@ -84,7 +83,7 @@ async def _row(request: Request, keys: Collection[str]) -> Mapping[str, Any]:
         raise _bad(error.reason) from None
 
 
-def _checked(read: Callable[[], T]) -> T:
+def _checked[T](read: Callable[[], T]) -> T:
     try:
         return read()
     except Invalid as error:

@@ -158,7 +158,7 @@ class EtcdMember:
         except urllib.error.HTTPError as error:
             error.close()  # it is also the response
             return False
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     def _log_tail(self) -> str:
@@ -236,5 +236,5 @@ def _is_stopped(pid: int) -> bool:
         before = {task.name for task in tasks.iterdir()}
         states = {(tasks / task / "stat").read_text().rpartition(")")[2].split()[0] for task in before}
         return states == {"T"} and before == {task.name for task in tasks.iterdir()}
-    except (FileNotFoundError, ProcessLookupError):  # a thread has ended meanwhile
+    except FileNotFoundError, ProcessLookupError:  # a thread has ended meanwhile
         return False

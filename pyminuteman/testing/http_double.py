@@ -130,7 +130,7 @@ class HttpDouble:
                     if connection.our_state is not h11.DONE or connection.their_state is not h11.DONE:
                         return
                     connection.start_next_cycle()
-            except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
+            except OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError:
                 pass  # the client went, or the handler broke it off
 
     @staticmethod

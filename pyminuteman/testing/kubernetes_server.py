@@ -135,7 +135,7 @@ class KubernetesServer:
             return self._read("GET", "/readyz") == b"ok" and bool(
                 self.ask("GET", "/api/v1/namespaces/default/services/kubernetes")
             )
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
 

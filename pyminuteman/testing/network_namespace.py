@@ -15,7 +15,6 @@ import subprocess
 import sys
 import threading
 
-from pyminuteman._system.libc import CLONE_NEWNET, errno_error, libc
 from pyminuteman.testing.processes import search_path
 
 _TRIO_THREAD = "Trio thread"  # how the names of trio's threads begin

@@ -16,7 +16,6 @@ import subprocess
 import time
 from collections.abc import Iterable, Iterator
 
-from pyminuteman._system.libc import CLONE_NEWNET, errno_error, libc
 from pyminuteman.testing.processes import search_path
 
 _NETNS = pathlib.Path("/run/netns")  # where iproute2 keeps the named ones

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import nsmallest
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import NodeId
@@ -27,13 +27,12 @@ from pyminuteman.views.summary import summary_view
 from pyminuteman.vips.choosing.containers import container_names, containers_of
 from pyminuteman.vips.resolution import BackendTarget
 
-T = TypeVar("T")
 _MAX_NAMES: Final = 5
 _MAX_STANDBYS: Final = 10
 _MAX_UNPUBLISHED: Final = 100
 
 
-def lazy_list(rows: Iterator[T]) -> list[T]:
+def lazy_list[T](rows: Iterator[T]) -> list[T]:
     """Pass a generator off as a list field, so that rows are built only when they are encoded."""
     return cast("list[T]", rows)
 

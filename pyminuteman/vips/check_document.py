@@ -111,7 +111,7 @@ def _payload(row: Mapping[str, Any], key: str, place: Place) -> object:
         raise Invalid((*place, in_hex), f"{in_hex} cannot be combined with {key}")
     try:
         return bytes.fromhex(row[in_hex])
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise Invalid((*place, in_hex), f'{in_hex} is not pairs of hexadecimal digits, such as "1b 00 ff"') from None
 
 

@@ -148,7 +148,7 @@ class HealthCheck:
             convert, accepted = _RULES[key]
             try:
                 object.__setattr__(self, key, convert(value))
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 shown = "" if key in SECRET_FIELDS else f"{short(value)} "
                 raise InvalidHealthCheck(key, f"{shown}is not {accepted}") from None
         for key, is_wrong, reason in (

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from enum import Enum
 from functools import lru_cache, partial
 from socket import inet_aton
-from typing import Final, TypeVar
+from typing import Final
 
 from pyminuteman._util.strings import parse_digits, trim_url
 from pyminuteman.addresses import PORT_MAX, format_address, parse_address
@@ -33,7 +33,6 @@ _MAX_SHOWN: Final = 80
 _PROTOCOLS: Final = {"tcp": Protocol.TCP, "udp": Protocol.UDP}
 _ADDRESS_SIGNS: Final = frozenset("0123456789.")
 
-Read = TypeVar("Read")
 LastValue = Callable[[str], str | None]
 """Returns the last valid value of the label with that key."""
 
@@ -252,7 +251,7 @@ class _Reader:
         self.problems: list[LabelProblem] = []
         self.valid: list[tuple[str, str]] = []
 
-    def read(self, key: str, value: str, parse: Callable[[str], Read], lost: LostVIPs, name: str = "") -> Read | None:
+    def read[Read](self, key: str, value: str, parse: Callable[[str], Read], lost: LostVIPs, name: str = "") -> Read | None:
         """Parse a value, falling back on the last valid one.
 
         ``lost`` are the VIPs that may be lost if there is no fallback. ``name`` is the canonical form of the key.

@@ -38,7 +38,7 @@ class Load(threading.Thread):
         while not self.stopping.wait(0.05):
             try:
                 self.hosts.connect(self.host).close()
-            except (ConnectionResetError, BrokenPipeError):  # which come only after the handshake
+            except ConnectionResetError, BrokenPipeError:  # which come only after the handshake
                 self.attempts["connected"] += 1
             except OSError as error:
                 self.attempts[repr(error)] += 1

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from itertools import islice
-from typing import TypeVar
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.codec import pack, unpack
@@ -28,7 +27,6 @@ HASTY = replace(CONFIG, timeout_min_seconds=0.15, timeout_max_seconds=0.3)
 """For tests of a neighbour that is silent."""
 LOOPBACK = Endpoint("127.0.0.1", 0)
 KEY = Key(bytes(range(32)))
-_T = TypeVar("_T")
 
 
 class Neighbour:
@@ -63,11 +61,11 @@ class Neighbour:
                 sender, (message,), _ = unpack(opened.plain)
                 return sender, message
 
-    def hear_next(self, kind: type[_T]) -> _T:
+    def hear_next[T](self, kind: type[T]) -> T:
         """The next of that kind; others are passed over."""
         return self.hear_next_of(kind)[1]
 
-    def hear_next_of(self, kind: type[_T]) -> tuple[Peer | None, _T]:
+    def hear_next_of[T](self, kind: type[T]) -> tuple[Peer | None, T]:
         """Likewise, and who says that he speaks."""
         for _ in range(1000):
             sender, message = self.hear()
@@ -105,9 +103,9 @@ class Setting:
             self.pulse.detector.watch(made.me, made.ring.boot, CONFIG.heartbeat_interval_seconds, 0)
         return made
 
-    def event(self, kind: type[_T]) -> _T:
+    def event[T](self, kind: type[T]) -> T:
         """The next event of that kind; others are passed over."""
-        found: list[_T] = []
+        found: list[T] = []
 
         def has_come() -> object:
             found.extend(islice((event for event in iter(self.pulse.take, None) if isinstance(event, kind)), 1))

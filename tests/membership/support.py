@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from math import inf
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.config import MembershipConfig
@@ -23,8 +23,6 @@ START: Final = 1000.0
 """What the clock says when a test begins; wall time is then just past EPOCH."""
 WALL_OFFSET: Final = EPOCH - START
 CONFIG: Final = MembershipConfig()
-
-_T = TypeVar("_T")
 
 
 def seeded(seed: int = 1) -> Random:
@@ -76,7 +74,7 @@ def sends(steps: Iterable[Step]) -> list[Send]:
     return [step for step in steps if isinstance(step, Send)]
 
 
-def said(steps: Iterable[Step], kind: type[_T], to: int | None = None) -> list[_T]:
+def said[T](steps: Iterable[Step], kind: type[T], to: int | None = None) -> list[T]:
     """The messages of one type that are sent, to that node if one is given."""
     return [
         message
@@ -96,7 +94,7 @@ def told(steps: Iterable[Step]) -> list[Notification]:
     return [step.notification for step in steps if isinstance(step, Notify)]
 
 
-def told_of(steps: Iterable[Step], kind: type[_T]) -> list[_T]:
+def told_of[T](steps: Iterable[Step], kind: type[T]) -> list[T]:
     return [notification for notification in told(steps) if isinstance(notification, kind)]
 
 
@@ -105,7 +103,7 @@ def timers(steps: Iterable[Step]) -> dict[Timer, float]:
     return {step.timer: step.due for step in steps if isinstance(step, SetTimer)}
 
 
-def of_type(steps: Iterable[Step], kind: type[_T]) -> list[_T]:
+def of_type[T](steps: Iterable[Step], kind: type[T]) -> list[T]:
     return [step for step in steps if isinstance(step, kind)]
 
 
@@ -194,7 +192,7 @@ class Cluster:
         where = {number: place for place, group in enumerate(groups) for number in group}
         self.cut = {(address, other) for address in where for other in where if where[address] != where[other]}
 
-    def notified(self, number: int, kind: type[_T]) -> list[_T]:
+    def notified[T](self, number: int, kind: type[T]) -> list[T]:
         """What a node told its user, of one kind."""
         return [notification for notification in self.told[number] if isinstance(notification, kind)]
 

@@ -374,7 +374,7 @@ async def test_hosts_labels_and_client_ca_are_reloaded(tmp_path: Path, token_fil
                 async with stream:
                     await stream.send_all(http("GET", "/v1/status", Host=str(where)))
                     return (await answered(stream))[0] == 200
-            except (trio.BrokenResourceError, ssl.SSLError, EOFError):
+            except trio.BrokenResourceError, ssl.SSLError, EOFError:
                 return False
 
         assert [await serves(authority) for authority in authorities] == [True, False]

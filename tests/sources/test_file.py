@@ -121,9 +121,7 @@ async def test_of_two_files_that_claim_a_vip_the_first_by_name_counts_until_it_g
         (b"\0", "line 1: this has a zero byte, so it is not UTF-8 text; save it as UTF-8"),
         ("a = " + "[" * 50_000, "nested too deeply"),
         pytest.param("x = " + "1" * 5_000, "Exceeds the limit"),
-        pytest.param(
-            "vip = " + "0x" + "f" * 5_000, "line 1 (vip): vip (too long to show) is not a list"
-        ),
+        pytest.param("vip = " + "0x" + "f" * 5_000, "line 1 (vip): vip (too long to show) is not a list"),
         ("", "it is empty"),
         (" \n\t\n", "it is empty"),
     ],

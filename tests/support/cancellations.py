@@ -22,7 +22,7 @@ class _Counted:
         if self.left == 0:
             self._cancel()
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         steps = self._call().__await__()
         self._count()
         with suppress(StopIteration):

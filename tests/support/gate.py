@@ -53,7 +53,7 @@ async def _pass_on(source: trio.SocketStream, target: trio.SocketStream, nursery
     try:
         while data := await source.receive_some(_BYTES):
             await target.send_all(data)
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
+    except trio.BrokenResourceError, trio.ClosedResourceError:
         pass
     nursery.cancel_scope.cancel()
 

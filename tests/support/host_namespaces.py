@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import Self, TypeVar
+from typing import Self
 
 from pyminuteman.testing.network_namespace import bring_idle_threads, fresh_network_namespace
 from tests.support.tools import missing
@@ -90,9 +90,6 @@ def greeting(address: str, port: int, timeout: float = PATIENCE_SECONDS, *, sour
         return type(error).__name__
 
 
-T = TypeVar("T")
-
-
 class Inside:
     """A network namespace that a thread of its own holds, with ``lo`` up; work is handed to that thread."""
 
@@ -114,7 +111,7 @@ class Inside:
         self._work.put(None)
         self._thread.join()
 
-    def run(self, work: Callable[[], T]) -> T:
+    def run[T](self, work: Callable[[], T]) -> T:
         """What ``work`` returns, or raises, in there. Sockets, processes and threads that it makes belong there."""
         result: Future[T] = Future()
 

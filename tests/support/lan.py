@@ -492,7 +492,7 @@ class Lan:
                     pause(holder)
                     took = time.perf_counter() - began
                     self.wait_until_calm()
-            except (AssertionError, ConnectionError):
+            except AssertionError, ConnectionError:
                 if took < LEASE_SECONDS - 2:
                     raise
                 return False

@@ -106,7 +106,7 @@ class PuppetKernel:
                     self.datagrams.append(len(datagram))
                     if not all(self._reply(end, request) for request in netlink.requests(datagram)):
                         return
-            except (ConnectionError, BrokenPipeError):
+            except ConnectionError, BrokenPipeError:
                 return
             except BaseException as failure:  # noqa: BLE001 - raised again by close()
                 self.failures.append(failure)

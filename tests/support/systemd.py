@@ -105,7 +105,7 @@ class Systemd:
         try:
             if Path(f"/proc/{children[0]}/cmdline").read_text().split("\0")[0] != _MANAGER:
                 return False
-        except (IndexError, FileNotFoundError, ProcessLookupError):  # between two commands of the script
+        except IndexError, FileNotFoundError, ProcessLookupError:  # between two commands of the script
             return False
         self._pid = int(children[0])
         return True

@@ -60,7 +60,7 @@ class WebServer:
         try:
             async with stream:
                 await self._converse(stream)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError:
             pass  # the client has gone, or did not like our certificate
 
     async def _converse(self, stream: trio.abc.Stream) -> None:

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
 from pyminuteman._util.portal.loop import PartLoop
-
-T = TypeVar("T")
 
 
 class GuestLoop(PartLoop):
@@ -36,7 +34,7 @@ class GuestLoop(PartLoop):
     def soon(self, job: Callable[[], object]) -> bool:
         return self._host.soon(job)
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         return self._host.call(function)
 
     def _enter(self) -> None:

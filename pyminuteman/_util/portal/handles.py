@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import NoReturn, Self, TypeVar
+from typing import NoReturn, Self
 
 import trio
 
 from pyminuteman._util.home_process import HomeProcess
-
-ClassT = TypeVar("ClassT", bound=type)
 
 
 class Handle:
@@ -26,7 +24,7 @@ class Handle:
         )
 
 
-def defers_ctrl_c(kind: ClassT) -> ClassT:
+def defers_ctrl_c[ClassT: type](kind: ClassT) -> ClassT:
     """Have trio hold a Ctrl-C back until the next checkpoint, while a public method of this class changes the part."""
     for name, method in vars(kind).items():
         is_public = not name.startswith("_") or name.endswith("__")

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -23,14 +23,13 @@ from pyminuteman._util.locks import holding
 from pyminuteman._util.nurseries import open_background
 from pyminuteman._util.portal.latch import Latch
 
-T = TypeVar("T")
 _log = logging.getLogger("pyminuteman")
 _JOIN_SECONDS: Final = 1.0
 """The thread has nothing left to do by then. Without a limit, a signal handler could wait for the join that it interrupted."""
 
 
 @asynccontextmanager
-async def kept_open(part: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
+async def kept_open[T](part: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
     """Enter a part so that it closes in good order however the block ends.
 
     Its tasks outlive a cancelled block, because they are needed to say goodbye. Only a cancellation that begins after the end
@@ -79,7 +78,7 @@ class LoopEnded(Exception):
     """The part was closed before a call had ended."""
 
 
-class Call(Generic[T]):
+class Call[T]:
     """One call's way back from the loop's thread."""
 
     _result: T
@@ -177,7 +176,7 @@ class PartLoop(ABC):
         """Have the thread call a function that raises nothing. Return False if it never will."""
 
     @abstractmethod
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call a function that does not wait, in the loop's thread. Once the loop has ended, it is called here."""
 
     @property
@@ -196,7 +195,7 @@ class PartLoop(ABC):
         if self.is_running and not self.is_own_thread:
             self.ended.block()
 
-    def block(self, function: Callable[[], Awaitable[T]]) -> T:
+    def block[T](self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the loop. Calls begin in the order in which they were made.
 
         An interrupt cancels the call, and the end of the loop gives :class:`LoopEnded`.
@@ -210,7 +209,7 @@ class PartLoop(ABC):
             raise
         return call.result()
 
-    async def wait(self, function: Callable[[], Awaitable[T]]) -> T:
+    async def wait[T](self, function: Callable[[], Awaitable[T]]) -> T:
         """Like :meth:`block`, under asyncio."""
         call: Call[T] = Call()
         try:
@@ -221,13 +220,13 @@ class PartLoop(ABC):
             raise
         return call.result()
 
-    def _submit(self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
+    def _submit[T](self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
         if not self.soon(partial(self._begin, call, function)):
             raise LoopEnded
 
     # The rest runs in the thread.
 
-    def _begin(self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
+    def _begin[T](self, call: Call[T], function: Callable[[], Awaitable[T]]) -> None:
         if self._calls is None:
             call.refuse()
             return
@@ -304,7 +303,7 @@ class LoopThread(PartLoop):
         if self._has_begun and self.ended.is_set and self._is_reachable:
             self._thread.join(_JOIN_SECONDS)
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         if self.is_own_thread or not self._is_reachable:
             return function()
         call: Call[T] = Call()

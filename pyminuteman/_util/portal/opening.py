@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -24,9 +24,6 @@ from pyminuteman.errors import NoTrioLoop
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
-T = TypeVar("T")
-P = ParamSpec("P")
-BlockingT = TypeVar("BlockingT", bound=Proxy)
 
 _PATCHED: Final = (
     "a node or a membership needs a real thread and select.epoll, and a monkey patch such as gevent's or eventlet's has "
@@ -43,7 +40,7 @@ _OTHER_WAY: Final = (
 
 
 @defers_ctrl_c
-class Opening(Handle, Generic[T, BlockingT]):
+class Opening[T, BlockingT: Proxy](Handle):
     """Enter it once: with ``async with`` under trio or asyncio, or with ``with`` for methods that block.
 
     However the block ends, the part is closed in good order, and the block's exception is passed on unchanged. If the part
@@ -141,7 +138,7 @@ class Opening(Handle, Generic[T, BlockingT]):
             _raise_failure(self._loop)
 
 
-def for_any_caller(
+def for_any_caller[**P, T, BlockingT: Proxy](
     blocking: type[BlockingT], *, closed: Callable[[], Exception], rests_on: str = ""
 ) -> Callable[[Callable[P, AsyncIterator[T]]], Callable[P, Opening[T, BlockingT]]]:
     """A decorator like ``asynccontextmanager`` for trio code, whose result is an :class:`Opening`.

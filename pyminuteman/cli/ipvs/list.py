@@ -15,7 +15,7 @@ from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.ipvs.options import with_service
 from pyminuteman.cli.ipvs.tables import View, format_connections, format_listing
 from pyminuteman.cli.kernel_table.desired import to_plain
-from pyminuteman.cli.options import Verb, examples, output
+from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, out, out_json, wants_color
 from pyminuteman.ipvs import (
     Counters,
@@ -32,7 +32,7 @@ from pyminuteman.ipvs import (
 _COUNTER_FIELDS = tuple(field.name for field in dataclasses.fields(Counters))
 
 
-def _view(view: View) -> Callable[[Verb], Verb]:
+def _view[Verb: Callable[..., Any]](view: View) -> Callable[[Verb], Verb]:
     helps = {
         View.STATISTICS: "Show counters instead of weights.",
         View.RATES: "Show the kernel's estimated rates per second.",

@@ -12,7 +12,6 @@ from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import IPV4, IPV6, parse_endpoint
 from pyminuteman.cli.kernel_table.files import FORMATS
 from pyminuteman.cli.kernel_table.scopes import parse_scope
-from pyminuteman.cli.options import Verb
 from pyminuteman.ipvs import IPVSError, ServiceKey
 from pyminuteman.parsing.ipvs_words import PROTOCOLS
 
@@ -34,7 +33,7 @@ def _check_scope(_context: click.Context, _parameter: click.Parameter, words: tu
     return words
 
 
-def scope(*, required: bool = False) -> Callable[[Verb], Verb]:
+def scope[Verb: Callable[..., Any]](*, required: bool = False) -> Callable[[Verb], Verb]:
     """The ``--scope`` option: validated, and passed on as strings."""
     return click.option(
         "--scope",
@@ -74,7 +73,7 @@ def service_key(tcp: str | None, udp: str | None, sctp: str | None, mark: str | 
     return None
 
 
-def with_service(*, required: bool) -> Callable[[Verb], Verb]:
+def with_service[Verb: Callable[..., Any]](*, required: bool) -> Callable[[Verb], Verb]:
     """Add ipvsadm's options for selecting a service; the command gets it as ``service``."""
 
     def decorate(verb: Verb) -> Verb:

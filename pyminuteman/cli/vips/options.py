@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from pyminuteman.addresses import canonical_address
-from pyminuteman.cli.options import Seconds, Verb
+from pyminuteman.cli.options import Seconds
 from pyminuteman.cli.vips.sources import SourcePlace
 from pyminuteman.errors import MinutemanError
 from pyminuteman.parsing.fields import Invalid
@@ -61,7 +61,7 @@ class CheckType(click.ParamType[HealthCheck]):
         return check
 
 
-def source(verb: Verb) -> Verb:
+def source[Verb: Callable[..., Any]](verb: Verb) -> Verb:
     """Add the repeatable ``--source``, passed as ``factories``."""
     return click.option(
         "--source",
@@ -73,7 +73,7 @@ def source(verb: Verb) -> Verb:
     )(verb)
 
 
-def timeout(verb: Verb) -> Verb:
+def timeout[Verb: Callable[..., Any]](verb: Verb) -> Verb:
     """Add ``--timeout``."""
     return click.option(
         "--timeout",
@@ -85,7 +85,7 @@ def timeout(verb: Verb) -> Verb:
     )(verb)
 
 
-def own_addresses(verb: Verb) -> Verb:
+def own_addresses[Verb: Callable[..., Any]](verb: Verb) -> Verb:
     """Add the repeatable ``--address``, passed as ``addresses``."""
     return click.option(
         "--address",
@@ -97,7 +97,7 @@ def own_addresses(verb: Verb) -> Verb:
     )(verb)
 
 
-def check(verb: Verb) -> Verb:
+def check[Verb: Callable[..., Any]](verb: Verb) -> Verb:
     """Add ``--check``."""
     return click.option(
         "--check",
@@ -107,7 +107,7 @@ def check(verb: Verb) -> Verb:
     )(verb)
 
 
-def check_interval(verb: Verb) -> Verb:
+def check_interval[Verb: Callable[..., Any]](verb: Verb) -> Verb:
     """Add ``--check-interval``."""
     return click.option(
         "--check-interval",

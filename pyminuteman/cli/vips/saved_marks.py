@@ -38,7 +38,7 @@ class SavedMarks:
         try:
             plain = json.loads(read_state(self._path))
             return {key: bytes.fromhex(mark) for key, mark in plain["marks"].items()} if plain["version"] == _VERSION else {}
-        except (OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        except OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError:
             return {}
 
     def want(self, marks: Mapping[str, bytes], resumed: Collection[str] = ()) -> None:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from hashlib import blake2b
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 from pyminuteman._util.pieces import Pieces
 from pyminuteman.vips.claims import Claim
@@ -31,7 +31,6 @@ _VIPS: Final = ""
 
 _Stamps: TypeAlias = dict[str, int]
 """The number of an edit, by the name of a part."""
-_Part = TypeVar("_Part", VIP, Backend)
 
 
 class Kept(NamedTuple):
@@ -129,14 +128,14 @@ class Edits:
         vip = new.with_backends(backends.values())
         return old if vip == old else vip  # the same object, so that its entries and checks are not built again
 
-    def _follow(
+    def _follow[PartT: (VIP, Backend)](
         self,
         scope: str,
-        before: Mapping[str, _Part],
-        now: Mapping[str, _Part],
+        before: Mapping[str, PartT],
+        now: Mapping[str, PartT],
         stamps: _Stamps,
-        refuses: Callable[[_Part], bool],
-    ) -> Pieces[list[tuple[_Part, list[_Part]]]]:
+        refuses: Callable[[PartT], bool],
+    ) -> Pieces[list[tuple[PartT, list[PartT]]]]:
         """Apply the rules to one scope, and record its stamps. Return each kept part with the refused parts of its edit."""
         gone = [name for name in before if name not in now]
         if not gone:
@@ -174,7 +173,9 @@ class Edits:
         return replace(vip, settings=replace(vip.settings, check=checks.pop()))
 
 
-def _refused(names: Iterable[str], parts: Mapping[str, _Part], refuses: Callable[[_Part], bool]) -> Pieces[list[str]]:
+def _refused[PartT: (VIP, Backend)](
+    names: Iterable[str], parts: Mapping[str, PartT], refuses: Callable[[PartT], bool]
+) -> Pieces[list[str]]:
     refused = []
     for name in names:
         if refuses(parts[name]):

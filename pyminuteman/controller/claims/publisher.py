@@ -153,7 +153,7 @@ class Publisher:
         """Make all these changes, or none if the store refuses one."""
         try:
             await self._store.change_own(changes)
-        except (InvalidKeyError, StoreLimitError):
+        except InvalidKeyError, StoreLimitError:
             return False
         return True
 

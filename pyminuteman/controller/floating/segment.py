@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from math import inf
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -19,10 +19,8 @@ from pyminuteman.host.floating.wire import Wire
 _RETRY_SECONDS: Final = 5.0
 """How long an address is left to other nodes after the kernel has refused its lease."""
 
-T = TypeVar("T")
 
-
-async def in_thread(work: Callable[..., T], *arguments: object) -> T:
+async def in_thread[T](work: Callable[..., T], *arguments: object) -> T:
     """Call the kernel in a thread. It avoids the shared threads, which slow name lookups can occupy for a whole lease."""
     return await trio.to_thread.run_sync(work, *arguments, limiter=trio.CapacityLimiter(1))
 

@@ -91,5 +91,5 @@ def _service_key(text: str) -> ServiceKey | None:
     try:
         key = ServiceKey.from_packed(bytes.fromhex(text))
         return ServiceKey(key.protocol, key.address, key.port)  # from_packed trusts its input
-    except (ValueError, KeyError, struct.error):
+    except ValueError, KeyError, struct.error:
         return None

@@ -14,7 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import trio
 
@@ -38,8 +38,6 @@ _FIRST_ROUND_MAX_SECONDS: Final = 1.0
 _WAITING_MAX: Final = 100_000
 _TALLIES_KEPT: Final = 10_000
 _CAUSES_TOLD: Final = 3
-
-_T = TypeVar("_T")
 
 
 class Tally(NamedTuple):
@@ -184,5 +182,5 @@ class Resets:
         for end, knocks in sent.items():
             end.note(ends[end], knocks.missed)
 
-    async def _in_thread(self, work: Callable[[], _T]) -> _T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(in_namespace, self._netns, work, limiter=self._limiter)

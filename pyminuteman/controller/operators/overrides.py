@@ -21,7 +21,7 @@ from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from heapq import nsmallest
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
@@ -54,7 +54,6 @@ _ON: Final = " on "
 _TEXT_MAX: Final = 500
 _VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, a VIP and a few containers
 _MAX_TIME: Final = 253_402_300_800.0  # the year 10000, which no RFC 3339 time has
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +129,7 @@ class Overrides:
         )
 
 
-def by_address(
+def by_address[T](
     overrides: Mapping[BackendTarget, T], keys_of: Callable[[BackendKey], Iterable[BackendKey]], backends_at: BackendsAt
 ) -> dict[BackendTarget, T]:
     """Add the present addresses of the overrides by name. One that was given for the address itself wins.
@@ -421,7 +420,7 @@ def _hashed(text: str) -> str:
 def _is_undone(value: SharedValue) -> bool:
     try:
         return _read(value).undone
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         return False
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
 from contextlib import suppress
-from typing import Generic, NoReturn, Self, TypeVar
+from typing import NoReturn, Self
 
 import trio
 
@@ -12,10 +12,8 @@ from pyminuteman._util.home_process import HomeProcess
 from pyminuteman.errors import MinutemanError
 from pyminuteman.health.running.target_state import Health
 
-K = TypeVar("K", bound=Hashable)
 
-
-class Changes(Generic[K]):
+class Changes[K: Hashable]:
     """A subscription to health changes: use :meth:`receive` or ``async for``. Close it, or use ``with``, to unsubscribe.
 
     Attributes:

@@ -8,7 +8,7 @@ from errno import EBADF
 from math import inf
 from socket import inet_pton
 from time import monotonic  # noqa: TID251 - the clock of the C code
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import trio
 
@@ -22,8 +22,6 @@ from pyminuteman.health.results import Result
 from pyminuteman.health.running.attempts import Attempt
 from pyminuteman.health.running.outcomes import PlainCheck, of_connection, of_reply
 from pyminuteman.health.running.turns import Pace
-
-T = TypeVar("T", bound=Hashable)
 
 _RUNS: Final = TCPCheck.run, HTTPCheck.run, StreamCheck.run
 _COUNTERS: Final = {Result.PASSED: 0, Result.SILENT: 1, Result.FAILED: 2, Result.REFUSED: 2}
@@ -77,7 +75,7 @@ class Counts(NamedTuple):
     waiting: int = 0
 
 
-class _Entry(Generic[T]):
+class _Entry[T: Hashable]:
     __slots__ = ("check", "id", "key", "repeated", "routine", "timeout_seconds")
 
     def __init__(self, number: int, key: T, check: PlainCheck, timeout_seconds: float) -> None:
@@ -113,7 +111,7 @@ def plain_connection(check: Check) -> TCPCheck | None:
     return plain if isinstance(plain, TCPCheck) else None
 
 
-class Connections(Generic[T]):
+class Connections[T: Hashable]:
     """One check for each key. Orders take effect with :meth:`flush`, so that a batch of them needs one call to C.
 
     With ``in_thread`` a thread makes the checks. Otherwise :meth:`advance` does, which saves two switches between threads.

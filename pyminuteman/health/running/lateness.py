@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T", bound=Hashable)
+from typing import Final
 
 _DELAY_FRACTION: Final = 0.25
 """A start is late after this part of the interval. A fifth of the checks are then not made."""
@@ -21,7 +19,7 @@ def delay_max(interval_seconds: float) -> float:
     return max(_DELAY_MIN_SECONDS, interval_seconds * _DELAY_FRACTION)
 
 
-class Lateness(Generic[T]):
+class Lateness[T: Hashable]:
     """The checks that run late. Times are seconds of a monotonic clock."""
 
     def __init__(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import trio
 
@@ -12,15 +12,13 @@ from pyminuteman.health.checks import Check
 from pyminuteman.health.running.attempts import Attempt, attempt, failed
 from pyminuteman.health.running.connections import Connections, plain_connection
 
-T = TypeVar("T", bound=Hashable)
-
 BATCH: Final = 64
 """Checks to start in one turn of the loop. That takes a few milliseconds; heartbeats and rescues share the loop."""
 _UNLIMITED: Final = 2**32 - 1
 """The caller decides how many checks run at once."""
 
 
-class Runner(Generic[T]):
+class Runner[T: Hashable]:
     """Runs one check at a time for each key. One task starts the checks, calls :meth:`wait` in between, and closes it.
 
     ``on_end`` gets the outcome of each check that was not cancelled, perhaps before :meth:`start` has returned.

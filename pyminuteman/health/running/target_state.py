@@ -6,7 +6,6 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field, replace
 from math import inf
 from random import Random
-from typing import Generic, TypeVar
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.health.checks import Check, TCPCheck
@@ -16,8 +15,6 @@ from pyminuteman.health.running.attempts import Attempt
 from pyminuteman.health.running.connections import FirstPasses, plain_check
 from pyminuteman.health.running.owners import owner_of
 from pyminuteman.health.running.turns import Need, Owner
-
-K = TypeVar("K", bound=Hashable)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +54,7 @@ class Health:
         return Verdict.of(self.healthy if self.confirmed else None)
 
 
-class TargetState(Generic[K]):
+class TargetState[K: Hashable]:
     """One target of a monitor.
 
     Attributes:

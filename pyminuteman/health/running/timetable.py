@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Hashable
 from heapq import heappop, heappush
 from math import inf
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T", bound=Hashable)
+from typing import Final
 
 _STALE_MAX: Final = 64
 """With fewer unused times than this, clearing them out is not worth a sort."""
 
 
-class Timetable(Generic[T]):
+class Timetable[T: Hashable]:
     """Items by time. Those with the same time share one entry of the heap, and a removed item wakes nobody."""
 
     def __init__(self) -> None:

@@ -19,9 +19,7 @@ from collections.abc import Hashable, Iterator
 from enum import IntEnum, auto
 from itertools import count, repeat
 from math import inf
-from typing import Final, Generic, NamedTuple, TypeVar
-
-T = TypeVar("T", bound=Hashable)
+from typing import Final, NamedTuple
 
 PLACE_SECONDS: Final = 0.05
 """With 64 places, 1,280 hanging checks can start in a second. Python cannot make many more on one core anyway."""
@@ -102,7 +100,7 @@ class Owner(NamedTuple):
         return _COMMAND_DESCRIPTORS if self.is_program else 1
 
 
-class Turns(Generic[T]):
+class Turns[T: Hashable]:
     """The checks that run and those that wait. Times are seconds of a monotonic clock."""
 
     def __init__(self, concurrency: int, descriptors: int) -> None:

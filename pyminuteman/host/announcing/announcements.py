@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from errno import EACCES, EPERM
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.announcing.client_routes import ClientRoutes, Needs
@@ -22,8 +22,6 @@ from pyminuteman.host.interfaces.source_address import source_address, with_othe
 from pyminuteman.host.interfaces.survey import global_addresses
 from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.options import DEVICE as DEVICE
-
-T = TypeVar("T")
 
 
 class VIPAddresses:
@@ -131,7 +129,7 @@ class VIPAddresses:
             self._restore(links, link, self._routed & frozenset().union(*forms.values()))
         return frozenset(changed)
 
-    def _ask(self, question: Callable[[Links, Link | None], T]) -> T:
+    def _ask[T](self, question: Callable[[Links, Link | None], T]) -> T:
         with self._lock:
             try:
                 links = self._open()

@@ -52,7 +52,7 @@ class FoundRules:
     ) -> bool:
         wanted_parts, wanted = found
         if wanted.all_but is not None and content.all_but is not None:  # otherwise they are a daemon's, which keeps them
-            wanted_parts = Parts(*map(max, astuple(parts), astuple(wanted_parts)))
+            wanted_parts = Parts(*map(max, astuple(parts), astuple(wanted_parts), strict=False))
             wanted = replace(wanted, all_but=wanted.all_but - (served - content.all_but))
         elif content.all_but is not None and not wanted_parts.masquerade:
             wanted_parts, wanted = parts, content

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Final
 
 from pyminuteman._system.capabilities import in_own_thread
-from pyminuteman._system.libc import CLONE_NEWNET
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.errors import HostSetupError

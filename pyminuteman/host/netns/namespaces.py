@@ -6,20 +6,15 @@ Child processes, new sockets, ``/proc/sys/net`` and ``/proc/thread-self/net`` fo
 
 from __future__ import annotations
 
-import ctypes
 import os
 from collections.abc import Callable
 from errno import EINVAL, EPERM
-from typing import TypeVar
 
 from pyminuteman._system.capabilities import in_own_thread
-from pyminuteman._system.libc import CLONE_NEWNET, libc
 from pyminuteman.host.errors import HostSetupError
 
-T = TypeVar("T")
 
-
-def in_namespace(netns: str | None, work: Callable[[], T]) -> T:
+def in_namespace[T](netns: str | None, work: Callable[[], T]) -> T:
     """Run ``work`` in the network namespace at this path (None: in the calling thread).
 
     Raises:

@@ -79,7 +79,7 @@ class Capture:
             source = Endpoint(format_address(addresses[:half]), int.from_bytes(rest[:2]))
             destination = Endpoint(format_address(addresses[half:]), int.from_bytes(rest[2:4]))
             flags = rest[13] if self._protocol == socket.IPPROTO_TCP else None
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             return None
         if flags is None:
             return Sighting(device, is_leaving, source, destination)

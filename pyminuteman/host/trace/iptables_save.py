@@ -84,7 +84,7 @@ def _test(option: str, values: Sequence[str], packet: Packet, *, is_negated: boo
         return None
     try:
         return _MATCHES[option](packet, " ".join(values)) != is_negated
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

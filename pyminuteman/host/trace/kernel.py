@@ -43,7 +43,7 @@ def route_to(address: str) -> Route | None:
         found = attributes(answer, 12)
         index = int.from_bytes(found[_DEVICE], sys.byteorder)
         device = LOOPBACK if answer[7] == _LOCAL_ROUTE else socket.if_indextoname(index)
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return None
     return Route(device, format_address(found[_SOURCE]) if _SOURCE in found else "")
 

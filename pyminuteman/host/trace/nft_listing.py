@@ -89,7 +89,7 @@ def _test(left: Any, operator: str, right: Any, sets: Sets, packet: Packet) -> b
         return _equals(value, right, sets) != (operator == "!=")
     except _OtherProtocol:
         return False
-    except (LookupError, TypeError, ValueError):  # an expression that we do not know
+    except LookupError, TypeError, ValueError:  # an expression that we do not know
         return None
 
 

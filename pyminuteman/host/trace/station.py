@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 from functools import cached_property
 from ipaddress import IPv4Interface, IPv6Interface
 from shlex import quote
-from typing import TypeVar
 
 from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.host.interfaces.links import Announce, Link, Links
@@ -14,8 +13,6 @@ from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.trace import kernel, rules
 from pyminuteman.host.trace.rules import Drop, Packet, Table
-
-T = TypeVar("T")
 
 
 class Station:
@@ -26,7 +23,7 @@ class Station:
         self.tables, self.unread = self.inside(lambda: kernel.firewall(version))
         self._routes: dict[str, kernel.Route | None] = {}
 
-    def inside(self, work: Callable[[], T]) -> T:
+    def inside[T](self, work: Callable[[], T]) -> T:
         return in_namespace(self.netns, work)
 
     def route_to(self, address: str) -> kernel.Route | None:

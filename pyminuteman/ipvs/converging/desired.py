@@ -108,7 +108,7 @@ def _rows_of(services: Sequence[Service], last: Packed) -> list[object]:
 
 def _changed_positions(rows: Sequence[object], last_rows: Sequence[object]) -> list[int]:
     # This visits every service in every call, so the loop is left to iterators that run in C.
-    is_changed = map(is_not, rows, last_rows)
+    is_changed = map(is_not, rows, last_rows, strict=False)
     return list(compress(count(), is_changed))
 
 

@@ -96,5 +96,5 @@ def follow_notes(services: list[Service], rows: list[Collection[Destination]], *
             rows[at] = [row for row in rows[at] if not (drains and type(row.packed) is _Draining)]
             if has_fallback and any(isinstance(row.packed, _Held) for row in rows[at]):
                 services[at] = replace(service, flags=service.flags | ServiceFlags.SH_FALLBACK)
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             return  # packing comes next, and names the wrong value

@@ -77,7 +77,7 @@ class ConnectionSearch:
                 lines.append(line)
                 if self.has_conntrack and time.thread_time() > deadline:
                     return None
-        except (IPVSError, OSError):
+        except IPVSError, OSError:
             return found
         if len(lines) > SHORT_LINES:
             return None

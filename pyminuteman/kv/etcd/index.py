@@ -64,7 +64,7 @@ class StoreKeys:
             if place == "lives":
                 NodeId.parse(rest)
                 return None
-        except (ValueError, InvalidKeyError):
+        except ValueError, InvalidKeyError:
             pass
         raise RemoteStoreError(f"unrecognised key: {key!r:.80}")
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from pyminuteman.etcd.messages import Delete, Event, KeyValue, Put
 
-T = TypeVar("T")
 Change = Put | Delete
 
 OPERATIONS_MAX: Final = 127
@@ -47,7 +46,7 @@ def size_of(change: Change) -> int:
     return len(change.key) + (len(change.value) if isinstance(change, Put) else 0)
 
 
-def cut(items: Iterable[T], size: Callable[[T], int]) -> Iterator[list[T]]:
+def cut[T](items: Iterable[T], size: Callable[[T], int]) -> Iterator[list[T]]:
     """Split items, in order, into batches that each fit one transaction."""
     part: list[T] = []
     total = 0

@@ -96,7 +96,7 @@ def decode_value(kind: Kind, data: bytes) -> SharedValue:
     """Invert :func:`encode_value`, or raise RemoteStoreError."""
     try:
         plain = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise RemoteStoreError("a shared value is not valid JSON") from None
     return _read(kind, plain)
 
@@ -124,7 +124,7 @@ def _field(text: str) -> SharedKey:
         raise RemoteStoreError(f"a field of a map is not KIND:NAME: {text!r:.60}")
     try:
         check_key(name)
-    except (InvalidKeyError, UnicodeError):
+    except InvalidKeyError, UnicodeError:
         raise RemoteStoreError(f"a field of a map has no name: {text!r:.60}") from None
     return SharedKey(KINDS[kind], name)
 
@@ -132,5 +132,5 @@ def _field(text: str) -> SharedKey:
 def _bytes(plain: Any) -> bytes:
     try:
         return base64.b64decode(plain if isinstance(plain, str) else "*", validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise RemoteStoreError("a shared value contains invalid base64") from None

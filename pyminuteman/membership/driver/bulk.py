@@ -209,7 +209,7 @@ class BulkExchange:
                 async with self._outgoing_slots:
                     await self._connect_and_deliver(to, outbox)
             outbox.own = 0
-        except (OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError):
+        except OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError:
             self._counts["failed"] += 1
             self._log_loss(LossLog.transfer_failed, to, outbox.last_queued_at)
         except CIPHER_ERRORS as error:
@@ -224,7 +224,7 @@ class BulkExchange:
         try:
             with trio.fail_after(_HANDSHAKE_SECONDS):
                 stream = await self._transport.connect(to)
-        except (OSError, trio.TooSlowError):
+        except OSError, trio.TooSlowError:
             now = trio.current_time()
             self._failing = {peer: times for peer, times in self._failing.items() if now - times[1] <= _FAILURE_KEPT_SECONDS}
             first, _ = self._failing.get(to, (now, now))
@@ -284,7 +284,7 @@ class BulkExchange:
                     self._counts["received"] += 1
                     self._counts["received_bytes"] += len(payload)
                     self._take(session.peer_boot, payload)
-        except (OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError):
+        except OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError:
             self._counts["failed" if session.ready else "unauthenticated"] += 1
             if session.ready:  # if a path drops only large packets, the sender notices nothing
                 self._log_loss(LossLog.transfer_failed, address, began)

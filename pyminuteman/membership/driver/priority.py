@@ -51,7 +51,7 @@ def _has_sys_nice() -> bool:
         users = Path("/proc/self/uid_map")  # a kernel without user namespaces has no such file
         is_initial = not users.exists() or users.read_text(encoding="ascii").split() == _ALL_USERS
         return is_initial and bool(int(status.partition(b"\nCapEff:")[2].split()[0], 16) >> _CAP_SYS_NICE & 1)
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return False
 
 

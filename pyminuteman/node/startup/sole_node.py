@@ -97,7 +97,7 @@ def _may_program(pid: int, uid: int) -> bool:
     try:
         lines = Path(f"/proc/{pid}/status").read_text(encoding="ascii", errors="replace").splitlines()
         rights = next(int(line.split()[1], 16) for line in lines if line.startswith("CapEff:"))
-    except (OSError, StopIteration):  # of another PID namespace, or hidden from us (hidepid)
+    except OSError, StopIteration:  # of another PID namespace, or hidden from us (hidepid)
         return uid in {0, os.geteuid()}
     return bool(rights & 1 << Capability.NET_ADMIN)
 

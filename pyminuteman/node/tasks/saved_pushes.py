@@ -68,7 +68,7 @@ def read_push(path: Path) -> Push:
         plain = json.loads(content)
         version, serial = plain["version"], int(plain["serial"])
         state = parse_document(plain["document"], "")
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError, SourceError):
+    except ValueError, TypeError, KeyError, OverflowError, RecursionError, SourceError:
         raise ValueError("it is not a saved document") from None
     if version != _VERSION:
         raise ValueError(f"its version is not {_VERSION}")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.outcomes import Latency
@@ -22,11 +22,10 @@ Row: TypeAlias = tuple[str, float]
 """A sample: its labels, as :func:`labelled` writes them, and its value."""
 Values: TypeAlias = float | Mapping[str, float] | Mapping[tuple[str, ...], float] | Mapping[str, Histogram] | None
 """A metric's samples by label value (or tuple of values); a number if it has no labels; None for no sample."""
-F = TypeVar("F")
 
 
 @dataclass(frozen=True, slots=True)
-class Metric(Generic[F]):
+class Metric[F]:
     """A metric: ``text`` is its help line, ``value`` the function that computes it, ``labels`` names separated by spaces."""
 
     name: str

@@ -333,7 +333,7 @@ def read_event(line: bytes) -> Event | None:
     """Parse a line of ``/events``; None if it concerns no container."""
     try:
         row = table(json.loads(line))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         row = {}
     kind, action, actor = text(row.get("Type")), text(row.get("Action")), table(row.get("Actor"))
     if not action:

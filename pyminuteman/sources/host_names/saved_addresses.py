@@ -42,7 +42,7 @@ def read_addresses(path: Path) -> dict[str, Addresses]:
             source: {name: tuple(map(canonical_address, addresses)) for name, addresses in names.items()}
             for source, names in plain["sources"].items()
         }
-    except (TypeError, KeyError, AttributeError, RecursionError):
+    except TypeError, KeyError, AttributeError, RecursionError:
         raise ValueError("it does not have the expected keys") from None
 
 
@@ -126,6 +126,6 @@ def _with_newer(sources: Mapping[str, Addresses], newer: Mapping[str, Addresses]
 def _write(path: Path, changes: Mapping[str, Addresses]) -> None:
     try:
         sources = read_addresses(path)  # several runs of `minuteman vips apply` share one file
-    except (OSError, ValueError):
+    except OSError, ValueError:
         sources = {}
     write_state(path, json.dumps({"version": _VERSION, "sources": _with_newer(sources, changes)}).encode())

@@ -12,7 +12,7 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from pyminuteman.ipvs.service import Persistence, Protocol
 from pyminuteman.parsing.ipvs_words import PROTOCOLS
@@ -229,7 +229,7 @@ def _address(value: object) -> str:
 # -- answers -----------------------------------------------------------------------------------------------------------
 
 
-class Page(NamedTuple, Generic[T]):
+class Page[T](NamedTuple):
     """A page of a list.
 
     Attributes:
@@ -242,7 +242,7 @@ class Page(NamedTuple, Generic[T]):
     rest: str
 
 
-def read_page(body: bytes, read: Read[T]) -> Page[T]:
+def read_page[T](body: bytes, read: Read[T]) -> Page[T]:
     """Parse a list response, or raise SourceError."""
     answer = _json(body)
     meta = table(answer.get("metadata"))
@@ -252,7 +252,7 @@ def read_page(body: bytes, read: Read[T]) -> Page[T]:
     return Page(dict(_read(table(entry), read) for entry in items), version, text(meta.get("continue")))
 
 
-class Event(NamedTuple, Generic[T]):
+class Event[T](NamedTuple):
     """A watch event.
 
     Attributes:
@@ -272,7 +272,7 @@ class WatchError(SourceError):
         self.code = code
 
 
-def read_event(line: bytes, read: Read[T]) -> Event[T]:
+def read_event[T](line: bytes, read: Read[T]) -> Event[T]:
     """Parse a line of a watch.
 
     Raises:
@@ -307,7 +307,7 @@ def _json(body: bytes) -> Mapping[str, Any]:
         raise SourceError(f"the answer is not JSON: {error}") from None
 
 
-def _read(row: Mapping[str, Any], read: Read[T]) -> tuple[Name, T | Unreadable]:
+def _read[T](row: Mapping[str, Any], read: Read[T]) -> tuple[Name, T | Unreadable]:
     meta = table(row.get("metadata"))
     name = Name(text(meta.get("namespace")), text(meta.get("name")))
     if not all(name):

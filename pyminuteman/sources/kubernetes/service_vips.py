@@ -17,19 +17,17 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import lru_cache
 from itertools import chain
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from pyminuteman.ipvs.service import Protocol, ServiceFlags
 from pyminuteman.sources.base import SourceProblem, SourceState
 from pyminuteman.sources.kubernetes.objects import Condition, Listen, Name, Service, Slice, Unreadable, Updates
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 
-T = TypeVar("T")
-
 _BACKENDS_KEPT: Final = 1 << 15
 
 
-class _ObjectCache(Generic[T]):
+class _ObjectCache[T]:
     """The objects of one kind.
 
     Attributes:

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from random import Random
-from typing import Final, Generic, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 import trio
 
@@ -32,8 +32,6 @@ from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceError, SourceStatus, retry_after
 from pyminuteman.sources.kubernetes.access import Access, connected
 from pyminuteman.sources.kubernetes.objects import Page, Read, Updates, WatchError, read_event, read_page, status_message
-
-T = TypeVar("T")
 
 OBJECTS_MAX: Final = 100_000
 """Limit per kind. Kubernetes itself is tested with 10,000 Services."""
@@ -55,7 +53,7 @@ _NOT_FOUND: Final = 404
 
 
 @dataclass(frozen=True, slots=True)
-class Kind(Generic[T]):
+class Kind[T]:
     """A resource type, such as ``services``. Of its list ``paths``, the first that the server supports is used."""
 
     what: str
@@ -71,7 +69,7 @@ def _is_older(version: str, other: str) -> bool:
     return number < other_number
 
 
-class Watcher(Generic[T]):
+class Watcher[T]:
     """Keeps the objects of one kind up to date.
 
     ``on_update`` is called with the updated objects, and whether they are a full list. ``failing`` holds the errors by kind,

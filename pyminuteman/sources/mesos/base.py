@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 import trio
 
@@ -67,9 +67,6 @@ class TaskSourceOptions:
         object.__setattr__(self, "agent", check_agent(self.agent))
 
 
-OptionsT = TypeVar("OptionsT", bound=TaskSourceOptions)
-
-
 def shared_options(spec: SourceSpec, default: TaskSourceOptions) -> dict[str, Any]:
     """Read the options that Mesos and Marathon share. Apply them in one step with the others, as they constrain each other."""
     return {
@@ -82,7 +79,7 @@ def shared_options(spec: SourceSpec, default: TaskSourceOptions) -> dict[str, An
     }
 
 
-class TaskSource(ABC, Generic[OptionsT]):
+class TaskSource[OptionsT: TaskSourceOptions](ABC):
     """A source of VIPs from task labels. ``clock`` returns Unix time, to compare with the timestamps of tasks."""
 
     _kind: ClassVar[str]

@@ -176,7 +176,7 @@ def status_update(data: str, framework: str) -> tuple[TaskKey, TaskPhase]:
     """Parse the data of a ``status_update_event`` ("Event Bus"). Invalid data names no task."""
     try:
         event = table(json.loads(data))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         event = {}
     return TaskKey(framework, text(event.get("taskId"))), task_phase(event.get("taskStatus"))
 

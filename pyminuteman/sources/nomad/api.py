@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import quote
 
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.sources.base import SourceError, SourceStatus, parse_json
 from pyminuteman.sources.nomad import answers
 from pyminuteman.sources.nomad.answers import Allocation, Registration, Service, Wanted
-
-_T = TypeVar("_T")
 
 _ANSWER_MAX_BYTES: Final = 64 << 20
 _NEEDS: Final = "give the source a token-file with a valid token that has read-job"
@@ -52,7 +50,7 @@ class Api:
     async def job(self, name: str, namespace: str) -> Wanted | None:
         return await self._find("job", name, namespace, answers.read_job)
 
-    async def _find(self, kind: str, name: str, namespace: str, read: Callable[[Any], _T]) -> _T | None:
+    async def _find[T](self, kind: str, name: str, namespace: str, read: Callable[[Any], T]) -> T | None:
         """None if Nomad does not know it."""
         try:
             return (await self._get(f"/v1/{kind}/{quote(name, safe='')}", {"namespace": namespace}, read))[0]
@@ -61,9 +59,9 @@ class Api:
                 raise
         return None
 
-    async def _get(
-        self, path: str, query: Mapping[str, str], read: Callable[[Any], _T], wait_seconds: float = 0.0
-    ) -> tuple[_T, int]:
+    async def _get[T](
+        self, path: str, query: Mapping[str, str], read: Callable[[Any], T], wait_seconds: float = 0.0
+    ) -> tuple[T, int]:
         self._status.counters["queries"] += 1
         timeout = wait_seconds + self._client.options.timeout_seconds
         async with self._client.stream("GET", path, query={**self._query, **query}, timeout_seconds=timeout) as response:

@@ -21,7 +21,7 @@ from functools import partial
 from http import HTTPStatus
 from math import inf
 from random import Random
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 import trio
 
@@ -34,8 +34,6 @@ from pyminuteman.sources.nomad.api import Api, reason_of
 from pyminuteman.sources.nomad.events import Events
 from pyminuteman.sources.nomad.services import Job, Services
 from pyminuteman.sources.options import SourceSpec
-
-_T = TypeVar("_T")
 
 _WAIT_SECONDS: Final = 45.0
 """It bounds how long a stalled proxy, a lost leader or a restore goes unnoticed."""
@@ -163,7 +161,7 @@ class _Run:
         outdated = [name for name, version in known.items() if versions.get(name) != version]
         try:
             await _for_each(outdated, read_allocation, _READERS - 1)  # the blocking query has a connection meanwhile
-        except (HttpError, SourceError):  # the other task reports such faults
+        except HttpError, SourceError:  # the other task reports such faults
             return False
         finally:
             allocations.read(found)
@@ -265,7 +263,7 @@ class _Run:
         return f"Its event broker is off. {_BROKER_ON}" if self._events.is_off else _MORE_RIGHTS
 
 
-async def _for_each(items: Iterable[_T], read: Callable[[_T], Awaitable[None]], readers: int = _READERS) -> None:
+async def _for_each[T](items: Iterable[T], read: Callable[[T], Awaitable[None]], readers: int = _READERS) -> None:
     """Read a few at a time, and raise the first error."""
     queue = iter(items)
     errors: list[HttpError | SourceError] = []

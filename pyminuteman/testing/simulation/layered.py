@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
-from typing import Any, TypeVar
+from typing import Any
 
-K = TypeVar("K")
-V = TypeVar("V")
 _NONE: Any = object()
 
 
-class Layered(dict[K, V]):
+class Layered[K, V](dict[K, V]):
     """Behaves as a dict of the base's items with changes; the base is never touched.
 
     Args:

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable
-from typing import Generic, TypeVar
 
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 
-T = TypeVar("T", bound=Hashable)
 
-
-class BackendIndex(Generic[T]):
+class BackendIndex[T: Hashable]:
     """For each backend, whatever stands for the VIPs that have it.
 
     Attributes:

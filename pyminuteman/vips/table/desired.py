@@ -488,7 +488,7 @@ class DesiredTable:
         rest = self._unknown, *removed, self._host_ports, self._held.copy()
         rest_before = before.unknown, before.dead, before.dismissed, before.host_ports, before.held_back
         drained, are_cut = self._drained_ports, self._are_ports_cut
-        if all(map(is_, parts, known)) and (rest, drained, are_cut) == (
+        if all(map(is_, parts, known, strict=False)) and (rest, drained, are_cut) == (
             rest_before,
             before.drained_ports,
             before.are_ports_cut,

@@ -9,16 +9,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from itertools import chain
-from typing import Any, Final, TypeVar
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
+from typing import Any, Final
 
 _MAX_PAGE_KEYS: Final = 256
 """Larger pages are split. With 10,000 keys, a page takes about as long to copy as the list of pages."""
 
 
-class SortedMap(Mapping[K, V]):
+class SortedMap[K: Hashable, V](Mapping[K, V]):
     """An immutable sorted mapping, initially empty. ``order`` gives each key a unique sort key. Do not modify ``pages``."""
 
     __slots__ = ("_firsts", "_order", "pages")
@@ -76,7 +73,7 @@ class SortedMap(Mapping[K, V]):
         return _merge(self.pages).values()
 
 
-def differing(before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V], dict[K, V]]:
+def differing[K: Hashable, V](before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V], dict[K, V]]:
     """The items of each mapping whose value is not the same object in the other, in order.
 
     Plain mappings are compared in full.
@@ -89,7 +86,7 @@ def differing(before: Mapping[K, V], after: Mapping[K, V]) -> tuple[dict[K, V], 
     return old, new
 
 
-def _merge(pages: Iterable[Mapping[K, V]]) -> dict[K, V]:
+def _merge[K: Hashable, V](pages: Iterable[Mapping[K, V]]) -> dict[K, V]:
     merged: dict[K, V] = {}
     for page in pages:
         merged.update(page)

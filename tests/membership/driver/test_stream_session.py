@@ -132,7 +132,7 @@ def test_a_server_does_not_answer_strangers(ring: Make) -> None:
 def test_a_server_does_not_answer_a_hello_that_is_cut_short_altered_or_too_long(ring: Make) -> None:
     _, server = ends(ring)
     hello = StreamSession(ring(), server=False).client_hello()
-    for piece in itertools.batched(hello[:-1], 1) if hasattr(itertools, "batched") else ([byte] for byte in hello[:-1]):
+    for piece in itertools.batched(hello[:-1], 1, strict=True):
         assert server.feed(bytes(piece)) == b""
     for bad in (hello + b"x", b"GET / HTTP/1.1\r\n".ljust(len(hello)), bytes(len(hello)), b"\xff" * 100):
         _, server = ends(ring)

@@ -7,17 +7,14 @@ import queue
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 import trio
 
 from tests.support.waiting import PATIENCE_SECONDS
 
-T = TypeVar("T")
-
 
 @contextlib.contextmanager
-def in_background(context: contextlib.AbstractAsyncContextManager[T]) -> Iterator[tuple[T, trio.lowlevel.TrioToken]]:
+def in_background[T](context: contextlib.AbstractAsyncContextManager[T]) -> Iterator[tuple[T, trio.lowlevel.TrioToken]]:
     """Keep the context open in a new thread, which has the caller's network namespace. Yields its value and the run's token."""
     opened: queue.Queue[tuple[T, trio.lowlevel.TrioToken]] = queue.Queue()
     is_over = threading.Event()

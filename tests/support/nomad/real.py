@@ -128,7 +128,7 @@ class Agent:
             assert self._process.poll() is None, self._log.read_text()
             try:
                 return bool(holds(self.ask("GET", path)))
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 return False
 
         until(is_there, lambda: f"{path}\n{self._log.read_text()}", 3 * PATIENCE_SECONDS)

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Generic, TypeVar
 
 from pyminuteman.vips.model import VIPKey
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-
-class ByVIP(Generic[K, V]):
+class ByVIP[K, V]:
     """A dict, ``items``, in which each key belongs to one VIP."""
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
-from typing import Generic, NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from pyminuteman._util.differences import LastSeen
 from pyminuteman.controller.backends.evidence.shared_results import Pair, key_of_default_pass, key_of_result
@@ -15,8 +15,6 @@ from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.targets import guardable, permitted
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.table.desired import DesiredTable
-
-K = TypeVar("K", bound=Hashable)
 
 CheckKey = BackendKey | Target
 """A backend stands for its default check. Any other check is its own key, so that equal ones run once."""
@@ -34,7 +32,7 @@ class Guards(NamedTuple):
         return permitted(target, self.ports, self.hosts)
 
 
-class SortedResults(Generic[K]):
+class SortedResults[K: Hashable]:
     """The results of one kind of check. Nearly all pass, or are about to, and a round need not look at those.
 
     Attributes:
@@ -75,7 +73,7 @@ class SortedResults(Generic[K]):
         return dict.fromkeys(names_without(self._passing, without), b"")
 
 
-def names_without(names: dict[K, str], without: Iterable[K]) -> Iterator[str]:
+def names_without[K: Hashable](names: dict[K, str], without: Iterable[K]) -> Iterator[str]:
     """The values of the other keys. Unlike a loop, this computes no hash again."""
     return filter(None, (names | dict.fromkeys(without, "")).values())
 
