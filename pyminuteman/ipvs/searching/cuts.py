@@ -59,7 +59,7 @@ class Cuts:
         """The same for destinations that already take no new connections."""
         if (running := self._running) is not None:
             running.rows.intersection_update(rows)
-            if running.is_alive():
+            if running.is_running:
                 return rows
             self._running = None
             _tell(on_cut, running.found, running.rows)

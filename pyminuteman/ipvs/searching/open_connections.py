@@ -95,7 +95,7 @@ class OpenConnections:
 
     def _ended(self, idle: Rows) -> set[RowKey]:
         """The idle destinations whose connections have all ended."""
-        if self._scan is not None and self._scan.is_alive():
+        if self._scan is not None and self._scan.is_running:
             return set()
         fin_timeout = 0
         if any(row.forward != ForwardingMethod.MASQUERADE for _, row in idle.values()):

@@ -165,16 +165,25 @@ class BackgroundSearch(threading.Thread):
 
     Attributes:
         rows: The caller removes each destination that may have taken new connections since the search began.
-        found: The result, once the thread has ended.
+        found: The result, once ``is_running`` is false.
     """
 
     def __init__(self, rows: Iterable[RowKey], search: Callable[[], Found]) -> None:
         super().__init__(name="minuteman-connections", daemon=True)
         self.rows = set(rows)
         self.found = Found({row: [] for row in self.rows})
+        self._has_ended = False
         self._search = search
         self.start()
 
     def run(self) -> None:
-        with suppress(ValueError):  # the table was closed meanwhile
-            self.found = self._search()
+        try:
+            with suppress(ValueError):  # the table was closed meanwhile
+                self.found = self._search()
+        finally:
+            self._has_ended = True
+
+    @property
+    def is_running(self) -> bool:
+        # A thread that has ended stays alive until it has had one more turn. In a forked child it is dead without having ended.
+        return not self._has_ended and self.is_alive()
