@@ -93,7 +93,7 @@ async def test_what_has_not_changed_is_not_sent_again() -> None:
         (Answer(200, {}, [b'{"vips": []}']), "vips: unknown key 'vips'; did you mean 'vip'?"),
         (Answer(200, {}, [b'{"vip": [], "vip": []}']), "the key 'vip' appears twice"),
         (Answer(200, {}, [b"\xff"]), "not UTF-8"),
-        (Answer(200, {}, [b"[" * 1990]), "nested too deeply"),
+        (Answer(200, {}, [b"[" * 990 + b"]" * 990]), "it is a list; expected a table"),
         (Answer(204), "line 1, column 1"),
         (Answer(304), "answered 304"),
         (
