@@ -4,8 +4,6 @@ A dict keeps the hashes of its keys, and an unchanged value is usually the same 
 that have not changed, and 10,000 of them take about a millisecond.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from itertools import compress, islice
 from operator import is_not

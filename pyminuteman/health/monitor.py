@@ -7,8 +7,6 @@
 4. Ctrl-C waits for the end of :meth:`Monitor.watch`. If another signal's handler raises in the middle of it, the monitor stops.
 """
 
-from __future__ import annotations
-
 import resource
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager

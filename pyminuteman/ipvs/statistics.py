@@ -1,7 +1,5 @@
 """Counters and rates of services and destinations; never part of a diff. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, ItemsView, Iterator, Mapping, ValuesView
 from dataclasses import dataclass, field, replace
 from functools import cached_property

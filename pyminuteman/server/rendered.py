@@ -1,7 +1,5 @@
 """Response bodies rendered in a thread and cached briefly."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from hashlib import blake2b

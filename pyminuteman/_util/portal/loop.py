@@ -1,7 +1,5 @@
 """Keeps a part open in a trio task of its own, and runs that task in a thread of its own where the caller has no trio."""
 
-from __future__ import annotations
-
 import _thread
 import logging
 import math

@@ -1,7 +1,5 @@
 """One context manager for three kinds of callers: trio, asyncio, and code that blocks."""
 
-from __future__ import annotations
-
 import inspect
 import select
 import threading

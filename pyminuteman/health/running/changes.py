@@ -1,7 +1,5 @@
 """A subscription to a monitor. It queues only the latest state of each backend, so the monitor never waits for it."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from contextlib import suppress
 from typing import NoReturn, Self

@@ -1,7 +1,5 @@
 """Hands the checks over plain TCP to C (``csrc/health/pmm_checks.h``), and takes its news. Times are trio's."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Hashable, Iterator
 from errno import EBADF

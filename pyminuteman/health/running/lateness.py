@@ -1,7 +1,5 @@
 """Tells checks that stay behind their interval from those that a stall or a start has delayed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Runs checks once, with deadlines. C makes those that only connect, and any other has a task while it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from math import inf
 from typing import Final

@@ -1,7 +1,5 @@
 """What a monitor is asked to check, and what it knows of each target."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass, field, replace
 from math import inf

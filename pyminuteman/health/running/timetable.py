@@ -1,7 +1,5 @@
 """Keeps items until their time has come. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from heapq import heappop, heappush
 from math import inf

@@ -12,8 +12,6 @@ share would starve one side's slow checks while the other's places stand idle.
 7. Of many new checks that need a place in C, at most 1,200 begin in a second.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
 from enum import IntEnum, auto

@@ -3,8 +3,6 @@
 Pure. Names end in the unit, counters in ``_total``; label values are escaped, so that a service's name cannot add rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeAlias

@@ -6,8 +6,6 @@ Sources: the API reference (kubernetes.io/docs/reference/kubernetes-api/service-
 concepts" for lists and events, "Well-known labels". ``discovery.k8s.io/v1beta1`` differs from v1 in nothing that is read here.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -12,8 +12,6 @@
 A VIP's principal is the Service's namespace, the unit of access control in a cluster.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import lru_cache
 from itertools import chain

@@ -14,8 +14,6 @@ Source: "Kubernetes API Concepts" (kubernetes.io/docs/reference/using-api/api-co
 "Watch bookmarks", "Retrieving large results sets in chunks", "Resource versions".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """Base classes of the Mesos and Marathon sources, which both build VIPs from Mesos tasks."""
 
-from __future__ import annotations
-
 import logging
 import time
 from abc import ABC, abstractmethod

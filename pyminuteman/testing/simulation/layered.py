@@ -1,7 +1,5 @@
 """A copy-on-write dict over a shared base."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from typing import Any
 

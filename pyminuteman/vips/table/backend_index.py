@@ -1,7 +1,5 @@
 """Finds the VIPs that have a backend. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable
 
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey

@@ -4,8 +4,6 @@ Keys are kept in pages. An update copies only the affected pages, and a comparis
 proportion to the change.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from itertools import chain

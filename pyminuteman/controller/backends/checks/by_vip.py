@@ -1,7 +1,5 @@
 """Lets what is known of backends be worked out again for single VIPs. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from pyminuteman.vips.model import VIPKey

@@ -4,8 +4,6 @@
 2. A call works only on the checks or results that differ from those of the call before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
 from typing import NamedTuple, cast
 
