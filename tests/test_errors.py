@@ -47,7 +47,9 @@ def example_of(kind: type[BaseException]) -> BaseException:
     report = ApplyReport(plan, 0.1, {0: (1, "")})
     examples = {"report": report, "remaining": plan, "headers": {"Allow": "GET"}, "problems": [], "retry_after_seconds": 2.0}
     parameters = inspect.signature(kind).parameters.values()
-    return kind(**{each.name: examples.get(each.name, 3 if "int" in str(each.annotation) else each.name) for each in parameters})
+    return kind(
+        **{each.name: examples.get(each.name, 3 if "int" in str(each.annotation) else each.name) for each in parameters}
+    )
 
 
 @pytest.mark.heavy
