@@ -135,6 +135,9 @@ class KubernetesServer:
             return self._read("GET", "/readyz") == b"ok" and bool(
                 self.ask("GET", "/api/v1/namespaces/default/services/kubernetes")
             )
+        except urllib.error.HTTPError as error:
+            error.close()  # it is also the response
+            return False
         except OSError, ValueError:
             return False
 

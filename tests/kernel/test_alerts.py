@@ -9,6 +9,7 @@ import socket
 import subprocess
 import threading
 import time
+import urllib.error
 import urllib.parse
 import urllib.request
 from contextlib import ExitStack, suppress
@@ -116,8 +117,12 @@ class Site:
         threading.Thread(target=run, daemon=True).start()
 
     def ask(self, path):
-        with suppress(OSError), urllib.request.urlopen(f"http://{self.prometheus}/api/v1/{path}", timeout=30) as answer:
-            return json.load(answer)["data"]
+        with suppress(OSError):
+            try:
+                with urllib.request.urlopen(f"http://{self.prometheus}/api/v1/{path}", timeout=30) as answer:
+                    return json.load(answer)["data"]
+            except urllib.error.HTTPError as error:  # Prometheus is still starting
+                error.close()  # it is also the response
         return {"result": [], "alerts": []}
 
     def query(self, text):
