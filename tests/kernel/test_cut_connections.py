@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -44,20 +45,24 @@ def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: 
                 roles.append((node, host.serve(node, version, CHECK_PORT)))
             host.claim(version, PORT, (FIRST, SECOND), MORE)
         cluster.start([HOST])
-        # Until then, the backend that passes first can be used alone, even after both have served.
         cluster.wait_until(lambda: count_passed(cluster) == len(roles), "all have passed their first check", 120)
         places = [(node, version) for node in (HOST, CONTAINER, OUTSIDE) for version in VIPS]
         both = [f"n{FIRST}", f"n{SECOND}"]
         until(lambda: all(host.who(version, PORT, (node, node)) == both for node, version in places), "all are served", 120)
 
         clients = {}
-        for node, version in places:
-            for _ in both:
-                client = stack.enter_context(host.socket(node, version))
-                client.settimeout(PATIENCE_SECONDS)
-                client.connect((VIPS[version], PORT))
-                client.sendall(b"who")
-                clients[node, version, client.recv(99).decode()] = client
+
+        def connect_to_both(node: int, version: int) -> bool:
+            client = stack.enter_context(host.socket(node, version))
+            client.settimeout(PATIENCE_SECONDS)
+            client.connect((VIPS[version], PORT))
+            client.sendall(b"who")
+            clients[node, version, client.recv(99).decode()] = client
+            return all((node, version, name) in clients for name in both)
+
+        # The kernel follows the checks a moment later, so the backend that passed first may still be used alone.
+        for place in places:
+            until(partial(connect_to_both, *place), "a client waits at each backend")
         assert len(clients) == 2 * len(places)
         for node, role in roles:
             if node == FIRST:
