@@ -103,7 +103,7 @@ FAULTS: dict[str, tuple[object, str, object, int]] = {
     "a daemon that is restarted leaves": (daemon, "announce_exit", _leaves, 0),
     "backends without a daemon are checked by nobody": (CheckTargets, "elsewhere", lambda *_: {}, 15),
     "a node that cannot read does not yield": (Yielding, "effective", lambda _self, sources, _own: sources, 8),
-    "an order is held back like a loss": (Controller, "_intentions", lambda _self: NO_INTENTIONS, 42),
+    "an order is held back like a loss": (Controller, "intentions", lambda _self: NO_INTENTIONS, 42),
 }
 SEEDS_FOR_A_FAULT = 60
 
