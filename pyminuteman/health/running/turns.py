@@ -64,7 +64,7 @@ def pace_of(checks_an_hour: int, *, is_confirmed: bool) -> Pace:
 
 def first_delays() -> Iterator[float]:
     """How much later each of many new checks in C begins. A server may have them all, and Python could start no more."""
-    for wave in count():
+    for wave in count():  # pragma: no branch - it never ends
         yield from repeat(wave * _WAVE_SECONDS, _WAVE_CHECKS)
 
 
