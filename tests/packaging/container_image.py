@@ -98,7 +98,8 @@ def test_the_documented_steps_work(tmp_path_factory: pytest.TempPathFactory, req
     copy_python(directory / "opt/python")
     run("tar", "--append", "--file", directory / "base.tar", "--directory", directory, "./opt/python")
     image = build(directory, directory / "base.tar")
-    guest = [sys.executable, "-m", "pyminuteman.testing.kernel_guest", "--mem", "3G", "--timeout", "900"]
+    # The guest keeps the image, and a copy for each container, in its memory.
+    guest = [sys.executable, "-m", "pyminuteman.testing.kernel_guest", "--mem", "8G", "--timeout", "900"]
     run(*guest, "--rw", directory, "--rw", ROOT, "--", sys.executable, "-m", __name__, image)
 
 
