@@ -36,6 +36,8 @@ BUFFER_BYTES = 1 << 20
 """As much as a daemon allows for the answers of a kernel of its own."""
 DUMP_BYTES = 1 << 24
 """A kernel waits for the reader of a dump, but the relay does not. So a whole dump must fit, or rows are lost unnoticed."""
+SOCKETS_MAX = 256
+"""A daemon opens a socket for each search, and the relay cannot see it closed. A guest's process may have 1,024 open files."""
 SO_RCVBUFFORCE = 33  # asm-generic/socket.h
 TIMEOUT_MS = 5000
 NETLINK_GENERIC, NETLINK_NETFILTER = 16, 12
@@ -61,8 +63,9 @@ def serve(namespaces: Mapping[str, str], port: int = PORT) -> NoReturn:
         daemons.bind((GUEST, port))
         while True:
             request, daemon = daemons.recvfrom(DATAGRAM_BYTES)
-            if daemon not in kernels:
-                kernels[daemon] = in_namespace(namespaces[daemon[0]], open_kernel)
+            kernels[daemon] = kernels.pop(daemon, None) or in_namespace(namespaces[daemon[0]], open_kernel)
+            if len(kernels) > SOCKETS_MAX:  # the first one has been idle for the longest time
+                kernels.pop(next(iter(kernels))).close()
             kernels[daemon].send(request)
             with contextlib.suppress(BlockingIOError):
                 while True:
