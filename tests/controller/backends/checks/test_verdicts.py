@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from itertools import permutations
 
@@ -97,6 +99,17 @@ def test_a_malformed_check_is_reported_and_leaves_its_kind(value):
     key = next(key for key in ENTRIES if key.startswith(SHOWN_CHECK))
     table = read([*ENTRIES.items(), (key, value)])
     assert ([fault.key for fault in table.faults], table.all()[0].shown_check) == ([key], "http")
+
+
+def test_a_check_that_is_too_deep_for_a_small_stack_is_reported():
+    key = next(key for key in ENTRIES if key.startswith(SHOWN_CHECK))
+    usual = threading.stack_size(256 * 1024)
+    try:
+        with ThreadPoolExecutor(1) as pool:
+            table = pool.submit(read, [*ENTRIES.items(), (key, b"[" * 4000)]).result()
+    finally:
+        threading.stack_size(usual)
+    assert [fault.key for fault in table.faults] == [key]
 
 
 def test_options_of_a_later_version_or_of_the_former_scheduler_are_used_as_far_as_they_can_be():
