@@ -90,10 +90,10 @@ class FormerTenures:
             for former in set(alike).difference(nlargest(FORMER_MAX, alike)):
                 self.forget(former.tenure.name)
 
-    def rivals_of(self, tenure: Tenure) -> list[Tenure]:
+    def predecessors_of(self, tenure: Tenure) -> list[Tenure]:
         """The former tenures that could take this one's place: those of its name or its address.
 
-        One without a record is no rival if it is the same in both.
+        One without a record does not count if it is the same in both.
         """
         names = {tenure.name, *self._by_address.get(tenure.address, ())}
         found = [self._by_name[name] for name in names if name in self._by_name]
