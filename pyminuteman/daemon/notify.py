@@ -8,6 +8,7 @@ tasks get their turn; a blocked loop sends none, and the daemon is restarted.
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import time
@@ -30,6 +31,8 @@ _MAX_WATCHDOG_SECONDS: Final = 86400.0
 _START_USEC: Final = 90_000_000
 """The start timeout extension after each wait: the same as the unit's whole start timeout."""
 
+_log = logging.getLogger("pyminuteman.daemon")
+
 
 class Notifier:
     """A connection to the service manager; without a manager every call does nothing.
@@ -46,6 +49,7 @@ class Notifier:
         self._state: list[str] = []
         """State lines not yet delivered."""
         self._status = self._sent_status = ""
+        self._is_failing = False
         if address:
             self._open(address)
 
@@ -132,9 +136,12 @@ class Notifier:
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors))] if descriptors else []
         try:
             self._socket.sendmsg(["\n".join(lines).encode("utf-8", "replace")], rights, 0, self._address)
-        except OSError:  # its queue is full, or it is gone, perhaps only re-executing
+        except OSError as error:  # its queue is full, or it is gone, perhaps only re-executing
+            if not self._is_failing:
+                _log.warning("NOTIFY_SOCKET takes no message, so the service manager may restart the daemon: %s", error)
+            self._is_failing = True
             return
-        self._state, self._sent_status = [], self._status
+        self._state, self._sent_status, self._is_failing = [], self._status, False
 
 
 def _line(text: str) -> str:

@@ -152,6 +152,16 @@ async def test_undelivered_states_are_retried(manager: Manager, notifier: Notifi
     assert second == {"WATCHDOG": "1"}
 
 
+def test_each_outage_of_the_manager_is_logged_once(manager: Manager, notifier: Notifier, caplog) -> None:
+    for outages in (1, 2):
+        manager.fill()
+        notifier.reloading()
+        notifier.ready()
+        assert ["NOTIFY_SOCKET" in message for message in caplog.messages] == [True] * outages
+        manager.heard()
+        notifier.ready()
+
+
 @pytest.mark.trio
 async def test_a_loop_that_does_not_turn_does_not_beat(manager: Manager, notifier: Notifier) -> None:
     async with trio.open_nursery() as nursery:
