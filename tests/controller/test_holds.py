@@ -11,7 +11,7 @@ from pyminuteman.controller.claims.sources import PublishOptions
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.health_check import HealthCheck
-from pyminuteman.vips.model import VIP, VIPName
+from pyminuteman.vips.model import VIP, Backend, VIPName, VIPSettings
 from pyminuteman.vips.policy import Networks, Policy, Rule
 from tests.controller import virtual_cluster
 from tests.controller.kernel_rig import API, WEB, Rig, vip
@@ -177,6 +177,76 @@ async def test_a_daemon_that_restarts_goes_on_following_the_health_of_a_vip_that
         cluster.refusing.add(12)
         await meet_refusal(again, 12)
         assert again.kernel.weights() == FOUR | {12: 0}
+
+
+async def restart(cluster, node, *left):
+    """The kernel keeps its table."""
+    await node.stop()
+    source = Registry()
+    source.push(left)
+    again = Node(node.number, Rig(node.kernel, Ledger(node.rig.ledger.path, boot="")), source)
+    again.seed = node.seed + 1000
+    cluster.nodes[node.number - 1] = await cluster.boot(again)
+    await trio.sleep(15)
+    return again
+
+
+@pytest.mark.parametrize("scheduler", ["wlc", "dh"], ids=["at weight 0", "without a row"])
+@pytest.mark.parametrize("listed_numbers", [(), (11,)], ids=["an empty answer", "scaled down"])
+@pytest.mark.parametrize("count", [1, 2])
+@on_virtual_clock
+async def test_a_held_backend_that_is_out_during_a_restart_returns_when_it_answers(tmp_path, count, listed_numbers, scheduler):
+    def web(*numbers):
+        return [replace(vip(WEB, *numbers), settings=VIPSettings(scheduler=scheduler))] if numbers else []
+
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        ledgers = [Ledger(tmp_path / f"ledger{number}", boot="") for number in range(count)]
+        nodes = [await cluster.start(read(Registry()), Rig(ledger=ledger)) for ledger in ledgers]
+        await say(nodes[0], *web(*FOUR))
+        await say(nodes[0], *web(*listed_numbers))
+        held = nodes[0].rig.reconciler.status.held
+        cluster.refusing.add(12)
+        await meet_refusal(nodes[0], 12)
+        assert not nodes[0].kernel.weights().get(12)
+
+        nodes[0] = await restart(cluster, nodes[0], *web(*listed_numbers))
+        assert nodes[0].rig.reconciler.status.held == held
+        cluster.refusing.clear()
+        await trio.sleep(60)
+        assert nodes[0].kernel.weights() == FOUR
+
+        await confirm(nodes[-1])
+        await trio.sleep(120)
+        assert [node.kernel.weights() for node in nodes] == [dict.fromkeys(listed_numbers, 1) or None] * count
+
+
+@on_virtual_clock
+async def test_a_held_backend_that_is_drained_while_a_host_boots_returns_there_too():
+    async with open_cluster() as cluster:
+        reader, _ = await holding(cluster)
+        target = None, Backend("10.0.0.12", 80).key
+        await reader.commands.drain(target, by="ann", reason="")
+        await trio.sleep(5)
+        new = await cluster.start()
+        await trio.sleep(5)
+        assert new.kernel.weights() == FOUR | {12: 0}
+        await reader.commands.undrain(target, by="ann", reason="")
+        await trio.sleep(30)
+        assert new.kernel.weights() == FOUR
+
+
+@on_virtual_clock
+async def test_a_restart_brings_back_no_removal_that_only_a_stricter_host_holds_back(tmp_path):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        node = await cluster.start(read(Registry()), Rig(ledger=Ledger(tmp_path / "ledger", boot="")))
+        strict = await cluster.start(rig=Rig(max_loss_percent=10))
+        for numbers in (FOUR, (11, 12), (11,)):
+            await say(node, vip(WEB, *numbers))
+            await trio.sleep(120)
+        node = await restart(cluster, node, vip(WEB, 11))
+        assert (node.kernel.weights(), strict.kernel.weights()) == ({11: 1}, FOUR)
 
 
 @on_virtual_clock

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import socket
 import subprocess
 import sys
@@ -156,6 +157,13 @@ def test_held_backends_serve_while_they_work_and_are_passed_over_when_they_stop(
         for node in READER, FOLLOWER:
             assert reached(cluster, node) == {PORTS[0]}
             assert minuteman(cluster, node, "backends", "--out").count("its removal is held back") == 3
+
+        cluster.signal(FOLLOWER, signal.SIGTERM)
+        cluster.wait_ended(FOLLOWER)
+        cluster.start([FOLLOWER])
+        cluster.wait_until(lambda: count_in_backends(cluster, FOLLOWER, "its removal is held back") == 3, "the hold goes on")
+        listeners[PORTS[1]] = serve(cluster, PORTS[1])
+        cluster.wait_until(lambda: reached(cluster, FOLLOWER) == set(PORTS[:2]), "the server that has returned is used")
 
         minuteman(cluster, READER, "confirm", "--yes")
         for node in READER, FOLLOWER:

@@ -7,20 +7,23 @@
 3. They count as a loss whatever their weight is. Otherwise a server's restart would remove it for as long as a registry fails.
 4. A service whose VIP has been in no state since the start stays as the kernel has it. Usually the node
    knows the VIP from :mod:`~pyminuteman.controller.holds`.
+5. A hold that is taken over includes the backends that are out at that moment. It does so only if the kernel has one of
+   its destinations, because otherwise this host has applied the removal already.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
 
 from pyminuteman.controller.kernel.held_back import Losses, packed_endpoint
-from pyminuteman.ipvs import ServiceKey, Snapshot
+from pyminuteman.ipvs import Destination, InvalidDestinationError, ServiceKey, Snapshot
 from pyminuteman.ipvs.planning.weight_zero import service_to_hold
-from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, WEIGHT, WEIGHT_0, Entry, destination_rows
+from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, WEIGHT, WEIGHT_0, Entry, destination_keys, destination_rows
 from pyminuteman.ipvs.snapshot import pack_service
-from pyminuteman.vips.choosing.places import possible_places
+from pyminuteman.vips.choosing.places import place_of_backend, possible_places
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
@@ -40,6 +43,7 @@ class HeldVIPs:
         self._by_service: dict[bytes, VIP] = {}
         self._steered: dict[bytes, tuple[frozenset[bytes], Entry]] = {}
         """By packed service: the packed keys of the held destinations that the state knows, and the state's entry."""
+        self._has_held = False
 
     def expect(self, state: DesiredState) -> None:
         """Prepare a sync to this state."""
@@ -52,14 +56,28 @@ class HeldVIPs:
 
     def unsteered(self, current: Snapshot, losses: Losses) -> Snapshot:
         """The kernel's table, with the weights that held destinations had when their removal was held back (rule 3)."""
-        services = self._steered.keys() & losses.kept_entries.keys() & current.entries.keys()
+        kept = losses.kept_entries if self._has_held else self._taken_over(current)
+        services = self._steered.keys() & kept.keys() & current.entries.keys()
         if not services:
             return current
         entries = {
-            service: _with_rows(current.entries[service], self._steered[service][0], losses.kept_entries[service])
-            for service in services
+            service: _with_rows(current.entries[service], self._steered[service][0], kept[service]) for service in services
         }
         return Snapshot({**current.entries, **entries})
+
+    def _taken_over(self, current: Snapshot) -> dict[bytes, Entry]:
+        """The held destinations of the state, with the weights that their sources gave them (rule 5)."""
+        in_kernel = self._steered.keys() & current.entries.keys()
+        if all(self._steered[service][0].isdisjoint(destination_keys(current.entries[service][1])) for service in in_kernel):
+            return {}
+        entries = {}
+        for key, held in self._state.held_back.items():
+            resolution = self._state.resolutions[key]
+            rows = {row.key: row for row in _rows_of(resolution.vip, held.backends, self._state.own_addresses)}
+            for service, _ in resolution.services:
+                of_family = [row for row in rows.values() if row.family == service.key.family]
+                entries[service.key.packed] = pack_service(service, of_family)
+        return entries
 
     def steered(self, losses: Losses) -> dict[bytes, Entry]:
         """The entries that the services with a held loss get (rule 2)."""
@@ -72,6 +90,7 @@ class HeldVIPs:
 
     def follow(self, losses: Losses) -> None:
         """Take the outcome of the sync (rule 1)."""
+        self._has_held |= bool(self._steered or losses.kept_entries)
         synced, self._synced = self._synced, self._state.resolutions
         known, self._by_service = self._by_service, {}
         own_addresses = self._state.own_addresses
@@ -106,6 +125,13 @@ def _held_backends(packed: bytes, losses: Losses, versions: list[VIP], own_addre
             backend = by_place.get(BackendKey(row.address, row.port)) or Backend(row.address, row.port, 0)
             held[backend.key] = replace(backend, weight=backend.weight or min(row.weight, WEIGHT_MAX), is_halted=False)
     return list(held.values())
+
+
+def _rows_of(vip: VIP, backends: Iterable[Backend], own_addresses: frozenset[str]) -> Iterator[Destination]:
+    for backend in backends:
+        place = place_of_backend(vip, backend, own_addresses)
+        with suppress(InvalidDestinationError):  # the resolution leaves it out too, and says why
+            yield Destination(place.address, place.port, backend.weight, vip.settings.forward)
 
 
 def _with_rows(entry: Entry, keys: frozenset[bytes], other: Entry) -> Entry:
