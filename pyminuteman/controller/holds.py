@@ -27,6 +27,7 @@ from pyminuteman.controller.operators.removals import HELD_BACK, held_entry
 from pyminuteman.ipvs.planning.shrinkage import Shrinkage
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPKey
+from pyminuteman.vips.table.held_backends import merged
 
 _PREFIX: Final = f"{HELD_BACK}/"
 _PUBLISHERS: Final = 3
@@ -67,14 +68,8 @@ class Holds:
                 with suppress(ValueError):  # whatever another node wrote
                     table.update(NodeId.parse(node), key, entry.value)
         self._keep(list(filter(None, map(self._builder.would_accept, table.all()))))
-        vips: dict[VIPKey, VIP] = {}
-        for claim in self._claims:
-            vip = vips.get(claim.vip.key, claim.vip)
-            vips[vip.key] = vip.with_backends(
-                {backend.key: backend for backend in (*vip.backends, *claim.vip.backends)}.values()
-            )
-            self.taken_over[vip.key] = Author(claim.node, claim.source)
-        self.vips = vips
+        self.vips = merged(claim.vip for claim in self._claims)
+        self.taken_over = {claim.vip.key: Author(claim.node, claim.source) for claim in self._claims}
         if self.taken_over and self._store.me in notices:  # or hosts that boot together would miss each other's entries
             self.notice = {HELD_BACK: notices[self._store.me]}
             self._is_publisher = any(key.startswith(_PREFIX) for key in self._store.own().keys() - {_PREFIX})

@@ -28,6 +28,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.table.desired import DesiredState
+from pyminuteman.vips.table.held_backends import merged
 
 
 class HeldVIPs:
@@ -98,19 +99,13 @@ class HeldVIPs:
         for resolution in chain(self._synced.values(), synced.values()) if candidates else ():
             for service, _ in resolution.services:
                 candidates.get(service.key.packed, []).append(resolution.vip)
-        vips: dict[VIPKey, VIP] = {}
         for packed, versions in candidates.items():
             if packed in known:
                 versions.append(known[packed])
-            if not versions:
-                continue  # rule 4
-            vip = self._by_service[packed] = versions[0].with_backends(_held_backends(packed, losses, versions, own_addresses))
-            of_other_services = vips[vip.key].backends if vip.key in vips else ()
-            vips[vip.key] = vip.with_backends(
-                {backend.key: backend for backend in (*of_other_services, *vip.backends)}.values()
-            )
-        self.vips = vips
-        self.former_claims = [claim for key in vips if key in synced for claim in synced[key].claims]
+            if versions:  # rule 4
+                self._by_service[packed] = versions[0].with_backends(_held_backends(packed, losses, versions, own_addresses))
+        self.vips = merged(self._by_service.values())
+        self.former_claims = [claim for key in self.vips if key in synced for claim in synced[key].claims]
 
 
 def _held_backends(packed: bytes, losses: Losses, versions: list[VIP], own_addresses: frozenset[str]) -> list[Backend]:

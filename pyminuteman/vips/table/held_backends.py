@@ -5,12 +5,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.vips.choosing.places import possible_places
-from pyminuteman.vips.model import VIP, Backend, BackendKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
 
 
@@ -23,6 +24,15 @@ class HeldBackends(NamedTuple):
     @property
     def keys(self) -> set[BackendKey]:
         return {backend.key for backend in self.backends}
+
+
+def merged(parts: Iterable[VIP]) -> dict[VIPKey, VIP]:
+    """Join the parts of held VIPs, which come from several claims or services. A VIP has the settings of its first part."""
+    vips: dict[VIPKey, VIP] = {}
+    for part in parts:
+        vip = vips.get(part.key, part)
+        vips[part.key] = vip.with_backends({backend.key: backend for backend in (*vip.backends, *part.backends)}.values())
+    return vips
 
 
 def with_held(listed: VIP | None, held: VIP) -> tuple[VIP, HeldBackends]:
