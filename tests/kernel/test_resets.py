@@ -197,6 +197,26 @@ def test_clients_are_reset_when_a_drain_times_out(tmp_path: Path, stack: context
     expect_answers(second)
 
 
+def test_a_client_that_is_reset_connects_again_from_the_same_port(tmp_path: Path, stack: contextlib.ExitStack) -> None:
+    site = Site(tmp_path, stack, PATIENT_DAEMONS | {"ipvs.drain_seconds": "1"})
+    site.describe(FIRST, SECOND)
+    site.cluster.start([HOST])
+    first, _ = site.connect()
+    ports = [client.getsockname() for client in first]
+    again = [stack.enter_context(site.host.socket(node, version)) for node, version in site.places]
+    site.describe(SECOND)
+    for client, successor, port, (_, version) in zip(first, again, ports, site.places, strict=True):
+        expect_resets([client])
+        client.close()
+        successor.bind(port)
+        successor.setblocking(False)
+        successor.connect_ex((VIPS[version], PORT))
+        successor.settimeout(PATIENCE_SECONDS)
+    expect_answers(again)
+    time.sleep(5)  # the other rounds of knocks
+    expect_answers(again)
+
+
 @pytest.mark.parametrize("drain_seconds", ["0", "1"])
 def test_the_clients_of_a_deleted_vip_are_reset(tmp_path: Path, stack: contextlib.ExitStack, drain_seconds: str) -> None:
     site = Site(tmp_path, stack, PATIENT_DAEMONS | {"ipvs.drain_seconds": drain_seconds})

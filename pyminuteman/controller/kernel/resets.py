@@ -27,10 +27,13 @@ from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.searching.cuts import OPENING
 from pyminuteman.vips.model import BackendKey
 
-_PAUSES_SECONDS: Final = (0.05, 0.6, 2.0)
-"""Before each round. IPVS forgets the connections just after their destination, and a client answers only twice a second."""
-_FURTHER_PAUSE_SECONDS: Final = 1.0
-"""By then the other kernel answers again, and the last knock has freed the client's port."""
+_PAUSE_SECONDS: Final = 1.2
+"""By then the other kernel answers again, and the last knock has freed the client's port.
+
+A client that has connected anew from that port has also repeated its SYN. Until then, it would take a knock for an answer.
+"""
+_PAUSES_SECONDS: Final = (0.05, _PAUSE_SECONDS, 2.0)
+"""Before each of the three rounds. IPVS forgets the connections just after their destination."""
 _ROUND_TRIP_SECONDS: Final = 0.2
 """The round trip to a distant client."""
 _FIRST_ROUND_MAX_SECONDS: Final = 1.0
@@ -155,7 +158,7 @@ class Resets:
                 await trio.sleep(pause)
                 await self._round({clients: knocked, servers: knocked}, first_round)
             while any((left := {end: end.worth_another_round() for end in (clients, servers)}).values()):
-                await trio.sleep(_FURTHER_PAUSE_SECONDS)
+                await trio.sleep(_PAUSE_SECONDS)
                 await self._round(left, first_round)
             for end, name, harm in (clients, "client", "hang until it next sends"), (servers, "server", "keep the session"):
                 if end.missed:

@@ -12,6 +12,9 @@ The entry outlasts the knock's socket, whose port the kernel soon gives to anoth
 of its own, which the entry translates to the server's. No later knock or connection from that local port matches the entry.
 
 Conntrack also shows which knocks were answered. Any answer will do: the other end either gets its reset, or needs none.
+
+The entry of a knock at a client is deleted after that. It would take the client's next connection from the same port for its
+reply, which is never masqueraded (nf_nat_inet_fn in net/netfilter/nf_nat_core.c), and that connection would hang.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from pyminuteman.addresses import address_family, format_endpoint
 from pyminuteman.host.filter.sets import RESET_MARK
 from pyminuteman.host.kernel_calls import netlink, nfnetlink
 from pyminuteman.host.kernel_calls.conntrack import open_netfilter
-from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
 from pyminuteman.ipvs.connections import Connection
 
 ANSWER_SECONDS: Final = 0.4
@@ -62,7 +65,7 @@ class _Sent(NamedTuple):
     source: RawEndpoint
     target: RawEndpoint
     expires_at: float
-    """When its conntrack entry ends by itself."""
+    """When its conntrack entry ends by itself; infinity for one that has to be deleted."""
 
 
 class Knocks:
@@ -81,12 +84,12 @@ class Knocks:
         self._open.append(sent)
         self.missed[sent.connection] = UNANSWERED
 
-    def collect(self) -> None:
-        """Take the knocks that have been answered out of ``missed``."""
+    def collect(self, *, is_last: bool = True) -> None:
+        """Take the knocks that have been answered out of ``missed``. Unless ``is_last``, the others may still be."""
         waiting, self._open = self._open, deque()
         try:
             with open_netfilter(None) as netfilter:
-                self._open = deque(sent for sent in waiting if not self._settle(netfilter, sent))
+                self._open = deque(sent for sent in waiting if not self._settle(netfilter, sent, is_last=is_last))
         except OSError:  # a client can be reset without conntrack, and nothing says that it was not
             for sent in waiting:
                 self.missed.pop(sent.connection, None)
@@ -94,19 +97,28 @@ class Knocks:
     def collect_expiring(self, netfilter: socket.socket) -> None:
         """The same for the knocks whose time is up. A long round outlasts their entries."""
         while self._open and self._open[0].expires_at - monotonic() < _TRANSLATION_SECONDS - ANSWER_SECONDS:
-            self._settle(netfilter, self._open.popleft())
+            self._settle(netfilter, self._open.popleft(), is_last=True)
 
-    def _settle(self, netfilter: socket.socket, sent: _Sent) -> bool:
+    def _settle(self, netfilter: socket.socket, sent: _Sent, *, is_last: bool) -> bool:
         try:
             entries = netlink.ask(netfilter, nfnetlink.get_connection(sent.source, sent.target))
         except FileNotFoundError:  # conntrack deletes an entry whose first reply is a reset (nf_conntrack_tcp_packet)
             is_answered = monotonic() < sent.expires_at
         else:
-            flows = (nfnetlink.flow_of(nfnetlink.attributes_of_message(entry)) for entry in entries)
-            is_answered = any(flow is not None and flow.has_reply for flow in flows)
+            flow = nfnetlink.flow_of(nfnetlink.attributes_of_message(entries[0]))
+            is_answered = flow is not None and flow.has_reply
+            if sent.expires_at == inf and (is_answered or is_last):
+                _delete_entry(netfilter, flow, sent)
         if is_answered:
             self.missed.pop(sent.connection, None)
         return is_answered
+
+
+def _delete_entry(netfilter: socket.socket, flow: Flow | None, sent: _Sent) -> None:
+    # The kernel finds an entry by either direction, so this may be that of the client's own connection to a routed VIP.
+    if flow is not None and flow.client == sent.source:
+        with suppress(FileNotFoundError):  # it has ended meanwhile
+            netlink.ask(netfilter, nfnetlink.delete_flow(flow))
 
 
 def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
@@ -131,7 +143,7 @@ def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
             knocks.missed[connection] = f"{format_endpoint(*virtual)}: {failure.strerror}{hint}"
         else:
             knocks.add(_Sent(connection, virtual, client, inf))
-    knocks.collect()
+    knocks.collect(is_last=False)
     return knocks
 
 
@@ -154,7 +166,7 @@ def knock_at_servers(connections: Iterable[Connection]) -> Knocks:
                 knocks.collect_expiring(netfilter)
     except OSError as failure:
         return Knocks(knocks.missed | dict.fromkeys(known, f"conntrack: {failure.strerror or failure}"))
-    knocks.collect()
+    knocks.collect(is_last=False)
     return knocks
 
 

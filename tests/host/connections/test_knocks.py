@@ -13,6 +13,7 @@ import trio
 from pyminuteman.addresses import address_family
 from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.host.connections.knocks import ANSWER_SECONDS, UNANSWERED, knock_at_clients, knock_at_servers
+from pyminuteman.host.kernel_calls.conntrack import find_flows
 from pyminuteman.ipvs.connections import Connection
 from tests.support.host_namespaces import own_namespace
 from tests.support.tools import missing, tool
@@ -116,6 +117,35 @@ def test_a_connection_from_the_port_of_a_knock_is_not_translated(stack):
     nft("flush chain inet test filter")
     client, session = server.connect(40_000)
     assert session.getpeername() == client.getsockname()
+
+
+def entries_to(target):
+    return find_flows(address_family(target[0]), socket.IPPROTO_TCP, bool, [target], unanswered=False)
+
+
+@FAMILIES
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_knock_at_a_client_leaves_no_entry_in_the_way_of_its_next_connection(stack, address, is_silent):
+    server = Server(stack, address)
+    client, session = server.connect(20_000)
+    session.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+    session.close()
+    nft(RULES + "add rule inet test filter tcp dport 20000 drop" * is_silent)
+    connection = Connection("TCP", address, 20_000, *server.place, *server.place, "", 0)
+    assert missed(knock_at_clients([connection])) == ({connection: UNANSWERED} if is_silent else {})
+    assert (is_open(client), entries_to((address, 20_000))) == (is_silent, [])
+
+
+@FAMILIES
+def test_a_knock_deletes_no_entry_of_the_clients_own_connection(stack, address):
+    """Conntrack sees a connection to a routed VIP like this direct one."""
+    server = Server(stack, address)
+    nft(RULES)
+    pair = server.connect(20_000)
+    before = entries_to(server.place)
+    missed(knock_at_clients([Connection("TCP", address, 20_000, *server.place, *server.place, "", 0)]))
+    assert entries_to(server.place) == before != []
+    assert all(map(is_open, pair))
 
 
 def test_each_connection_that_is_missed_has_its_cause(stack):
