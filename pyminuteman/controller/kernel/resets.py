@@ -2,7 +2,8 @@
 
 IPVS only forgets them. A client that is waiting for an answer would hang, and a server would keep the session.
 
-1. There are three rounds of knocks, because a packet may be lost.
+1. There are three rounds of knocks, because a packet may be lost. The second leaves out the clients that have got their reset.
+   One may be connecting anew from the same port, and would take a knock for an answer.
 2. An end that has answered none gets further rounds, as long as each brings an answer. Before 6.0, Linux answers only 1,000
    knocks a second (``net.ipv4.tcp_challenge_ack_limit``).
 3. What is left then is counted and told, by its cause.
@@ -11,7 +12,7 @@ IPVS only forgets them. A client that is waiting for an answer would hang, and a
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -27,13 +28,13 @@ from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.searching.cuts import OPENING
 from pyminuteman.vips.model import BackendKey
 
-_PAUSE_SECONDS: Final = 1.2
-"""By then the other kernel answers again, and the last knock has freed the client's port.
-
-A client that has connected anew from that port has also repeated its SYN. Until then, it would take a knock for an answer.
-"""
-_PAUSES_SECONDS: Final = (0.05, _PAUSE_SECONDS, 2.0)
-"""Before each of the three rounds. IPVS forgets the connections just after their destination."""
+_PAUSES_SECONDS: Final = (0.05, 0.6, 2.0)
+"""Before each round. IPVS forgets the connections just after their destination, and a client answers only twice a second."""
+_FURTHER_PAUSE_SECONDS: Final = 1.0
+"""By then the other kernel answers again, and the last knock has freed the client's port."""
+_LATE_LOOKS: Final = 3
+_LOOK_SECONDS: Final = 0.2
+"""A pause begins with more looks for answers. A firewall passes a distant client's answer only while its knock has an entry."""
 _ROUND_TRIP_SECONDS: Final = 0.2
 """The round trip to a distant client."""
 _FIRST_ROUND_MAX_SECONDS: Final = 1.0
@@ -58,6 +59,7 @@ class _End:
     def __init__(self, knock: Callable[[Sequence[Connection]], Knocks], connections: Sequence[Connection]) -> None:
         self.knock = knock
         self.missed = dict.fromkeys(connections, "")
+        self.reset: set[Connection] = set()
         self._has_progressed = False
 
     def note(self, knocked: Sequence[Connection], missed: Mapping[Connection, str]) -> None:
@@ -154,12 +156,17 @@ class Resets:
             # A client that is still connecting would take our SYN for an answer. By the last round it has repeated its own.
             opened = [connection for connection in connections if connection.state not in OPENING]
             clients, servers = _End(knock_at_clients, connections), _End(knock_at_servers, connections)
-            for pause, knocked in zip(_PAUSES_SECONDS, (opened, opened, connections), strict=True):
-                await trio.sleep(pause)
-                await self._round({clients: knocked, servers: knocked}, first_round)
+            first, second, third = _PAUSES_SECONDS
+            await trio.sleep(first)
+            paused_at = await self._round({clients: opened, servers: opened}, first_round)
+            await trio.sleep_until(paused_at + second)
+            not_reset = [connection for connection in opened if connection not in clients.reset]
+            paused_at = await self._round({clients: not_reset, servers: opened}, first_round)
+            await trio.sleep_until(paused_at + third)
+            paused_at = await self._round({clients: connections, servers: connections}, first_round)
             while any((left := {end: end.worth_another_round() for end in (clients, servers)}).values()):
-                await trio.sleep(_PAUSE_SECONDS)
-                await self._round(left, first_round)
+                await trio.sleep_until(paused_at + _FURTHER_PAUSE_SECONDS)
+                paused_at = await self._round(left, first_round)
             for end, name, harm in (clients, "client", "hang until it next sends"), (servers, "server", "keep the session"):
                 if end.missed:
                     share = f"{len(end.missed):,} of {len(connections):,} connections that were cut"
@@ -169,7 +176,8 @@ class Resets:
             if not self._in_progress and not self._waiting:
                 self._services = frozenset()
 
-    async def _round(self, ends: Mapping[_End, Sequence[Connection]], first_round: trio.Event) -> None:
+    async def _round(self, ends: Mapping[_End, Sequence[Connection]], first_round: trio.Event) -> float:
+        """Knock, and wait for the answers. Return when the next pause has begun."""
         sent: dict[_End, Knocks] = {}
         for end, connections in ends.items():
             try:
@@ -177,13 +185,21 @@ class Resets:
             except HostSetupError as failure:
                 sent[end] = Knocks(dict.fromkeys(connections, str(failure)))
             first_round.set()  # the clients come first, and only they need the VIP's address
-        if waiting := [knocks for knocks in sent.values() if knocks.awaits_answers]:
-            await trio.sleep(ANSWER_SECONDS)  # not in the thread, because the syncs of other namespaces may need it
-            for knocks in reversed(waiting):  # the entries of the servers expire first
-                with suppress(HostSetupError):
-                    await self._in_thread(knocks.collect)
+        await self._collect(sent.values(), ANSWER_SECONDS, is_last=False)
+        paused_at = trio.current_time()
+        for look in range(1, _LATE_LOOKS + 1):
+            await self._collect(sent.values(), _LOOK_SECONDS, is_last=look == _LATE_LOOKS)
         for end, knocks in sent.items():
             end.note(ends[end], knocks.missed)
+            end.reset |= knocks.reset
+        return paused_at
+
+    async def _collect(self, sent: Iterable[Knocks], after_seconds: float, *, is_last: bool) -> None:
+        if waiting := [knocks for knocks in sent if knocks.awaits_answers]:
+            await trio.sleep(after_seconds)  # not in the thread, because the syncs of other namespaces may need it
+            for knocks in reversed(waiting):  # the entries of the servers expire first
+                with suppress(HostSetupError):
+                    await self._in_thread(partial(knocks.collect, is_last=is_last))
 
     async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(in_namespace, self._netns, work, limiter=self._limiter)

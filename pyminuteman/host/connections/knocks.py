@@ -69,10 +69,16 @@ class _Sent(NamedTuple):
 
 
 class Knocks:
-    """The knocks of one round at one end. ``missed`` has each connection that is not known to be reset there, and the cause."""
+    """The knocks of one round at one end.
+
+    Attributes:
+        missed: Each connection whose end has not answered, and the cause.
+        reset: Those whose client has acknowledged the knock, so that this host has sent it the reset.
+    """
 
     def __init__(self, missed: dict[Connection, str] | None = None) -> None:
         self.missed = missed or {}
+        self.reset: set[Connection] = set()
         self._open: deque[_Sent] = deque()
 
     @property
@@ -107,16 +113,18 @@ class Knocks:
         else:
             flow = nfnetlink.flow_of(nfnetlink.attributes_of_message(entries[0]))
             is_answered = flow is not None and flow.has_reply
-            if sent.expires_at == inf and (is_answered or is_last):
-                _delete_entry(netfilter, flow, sent)
+            # The kernel finds an entry by either direction, so this may be that of the client's connection to a routed VIP.
+            if flow is not None and flow.client == sent.source and sent.expires_at == inf:
+                self._free_port(netfilter, sent, flow, is_last=is_last)
         if is_answered:
             self.missed.pop(sent.connection, None)
         return is_answered
 
-
-def _delete_entry(netfilter: socket.socket, flow: Flow | None, sent: _Sent) -> None:
-    # The kernel finds an entry by either direction, so this may be that of the client's own connection to a routed VIP.
-    if flow is not None and flow.client == sent.source:
+    def _free_port(self, netfilter: socket.socket, sent: _Sent, flow: Flow, *, is_last: bool) -> None:
+        if flow.has_reply:
+            self.reset.add(sent.connection)
+        elif not is_last:
+            return
         with suppress(FileNotFoundError):  # it has ended meanwhile
             netlink.ask(netfilter, nfnetlink.delete_flow(flow))
 

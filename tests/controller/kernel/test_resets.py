@@ -81,6 +81,21 @@ async def test_a_first_round_does_not_wait_for_the_rounds_of_earlier_connections
         assert [*times, trio.current_time()] == pytest.approx([0.05, 0.3, 0.5])
 
 
+@on_virtual_clock
+async def test_a_client_that_has_got_its_reset_is_left_out_of_the_second_round(monkeypatch):
+    other, rounds = replace(CUT, client_port=4712), []
+
+    def knock(connections):
+        rounds.append(list(connections))
+        knocks = Knocks()
+        knocks.reset.add(CUT)
+        return knocks
+
+    monkeypatch.setattr(resets, "knock_at_clients", knock)
+    assert await told_of([CUT, other]) == []
+    assert rounds == [[CUT, other], [other], [CUT, other]]
+
+
 def test_an_incomplete_search_is_reported_once() -> None:
     told: list[str] = []
     sender = resets.Resets(told.append)
