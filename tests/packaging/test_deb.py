@@ -36,7 +36,10 @@ mount -t tmpfs none /opt
 mkdir -p /opt/python/any
 mount --bind /run/own /opt/python/any
 dpkg --force-unsafe-io -i {package} >&2
+# An upgrade, between its two steps.
+for script in prerm preinst; do /var/lib/dpkg/info/minuteman.$script upgrade; done
 minuteman --version
+/var/lib/dpkg/info/minuteman.postinst triggered
 minuteman ipvs info | head -1
 printf '%s' '-A -t 198.18.0.1:80 -s wlc
 -a -t 198.18.0.1:80 -r 10.0.0.1:8080 -m -w 1
