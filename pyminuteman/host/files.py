@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from pyminuteman._system.paths import is_missing
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.findings import Finding, Severity
 
@@ -110,7 +111,7 @@ def check_api_socket(path: Path, timeout_seconds: float = 1.0) -> Finding:
 def daemon_runs(socket_path: Path) -> bool:
     """Whether a daemon listens at its API socket; True when in doubt."""
     try:
-        if not socket_path.is_socket():
+        if is_missing(socket_path) or not stat.S_ISSOCK(socket_path.stat().st_mode):
             return False
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
             client.settimeout(1.0)

@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from pyminuteman._system.paths import is_missing
 from pyminuteman.config.checks import UNREAD, Remark
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.own import claim_entries, claims_of
@@ -41,7 +42,7 @@ def rehearse(config: Configuration, kinds: Collection[str]) -> tuple[list[Remark
         key, reader = f"source[{index}]", make.reader_of(source)
         state = _read(config, reader)
         if state is None:
-            (warnings if _is_missing(reader) else mistakes).append(Remark(key, _unread(reader)))
+            (warnings if _may_come_later(reader) else mistakes).append(Remark(key, _unread(reader)))
             continue
         entries += _count_entries(config, source, state)
         mistakes += _remarks(key, _mistakes(config, source, state))
@@ -77,14 +78,11 @@ def _read(config: Configuration, reader: Source) -> SourceState | None:
     return trio.run(_first_state, reader)
 
 
-def _is_missing(reader: Source) -> bool:
+def _may_come_later(reader: Source) -> bool:
     """The files may be installed later, or be on the host that the configuration is meant for."""
     if not isinstance(reader, FileSource):
         return True  # nothing tells why another kind has no state
-    try:
-        return not reader.path.exists()
-    except OSError:  # this user may not look
-        return False
+    return is_missing(reader.path)
 
 
 def _count_entries(config: Configuration, source: SourceConfig, state: SourceState) -> int:

@@ -317,7 +317,7 @@ class FileSource:
                 changes.everything = True
 
     def _directory(self) -> Path:
-        return self.path if os.path.isdir(self.path) else self.path.parent  # noqa: PTH112 - Path.is_dir raises on EACCES
+        return self.path if self.path.is_dir() else self.path.parent
 
     def _failed(self, reason: str) -> None:
         self.status.counters["failures"] += 1

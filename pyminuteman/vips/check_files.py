@@ -7,8 +7,10 @@ import pwd
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from stat import S_ISREG
 from typing import Final
 
+from pyminuteman._system.paths import is_missing
 from pyminuteman._util.urls import hide_arguments
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 
@@ -19,7 +21,7 @@ SERVICE_USER: Final = "minuteman"
 def require_files(check: HealthCheck) -> None:
     """Raise InvalidHealthCheck if the check's program or one of its files is of no use here."""
     for program in check.command[:1]:
-        if not (os.path.isfile(program) and os.access(program, os.X_OK)):  # noqa: PTH113 - Path.is_file may raise
+        if not (Path(program).is_file() and os.access(program, os.X_OK)):
             shown = hide_arguments(program)
             if obstacle := _obstacle(program, os.X_OK, os.getuid(), [os.getgid(), *os.getgroups()]):
                 reason = f"{shown!r} is not an executable program for the user {_user_name(os.getuid())}: {obstacle}"
@@ -32,7 +34,7 @@ def require_files(check: HealthCheck) -> None:
         from pyminuteman._system.tls import verifying_context  # noqa: PLC0415 - ssl is slow to import
 
         try:
-            if not Path(check.ca_file).is_file():
+            if is_missing(path := Path(check.ca_file)) or not S_ISREG(path.stat().st_mode):
                 raise InvalidHealthCheck("ca_file", f"{check.ca_file!r} is not a file")
             verifying_context(check.ca_file)
         except OSError as error:
@@ -47,7 +49,7 @@ def _require_certificate(check: HealthCheck) -> None:
     from pyminuteman._system.tls import load_certificate  # noqa: PLC0415
 
     for key, file in ("cert_file", check.cert_file), ("key_file", check.key_file):
-        if file and not os.path.isfile(file):  # noqa: PTH113 - Path.is_file may raise
+        if file and not Path(file).is_file():
             raise InvalidHealthCheck(key, f"{file!r} is not a file")
     try:
         load_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), check.cert_file, check.key_file)

@@ -91,7 +91,7 @@ def check_configuration(path: Path | None, config: Configuration | Configuration
 def suggest_sources(config: Configuration | ConfigurationError | None) -> Iterator[Finding]:
     """Suggest a source for a local container engine, if no source reads it."""
     sources = config.sources if isinstance(config, Configuration) else ()
-    engine = next(filter(_is_visible_socket, _ENGINES), None)
+    engine = next(filter(Path.is_socket, _ENGINES), None)
     if engine is None or any(source.kind == "docker" for source in sources):
         return
     docker, podman = _ENGINES
@@ -109,10 +109,3 @@ def suggest_sources(config: Configuration | ConfigurationError | None) -> Iterat
         "start containers can then claim VIPs",
         f'if you want that, add to the configuration: [[source]] with name = "docker" and place = "{place}". {access}',
     )
-
-
-def _is_visible_socket(path: Path) -> bool:
-    try:
-        return path.is_socket()
-    except PermissionError:  # only root may look into Podman's directory
-        return False

@@ -38,7 +38,7 @@ def _container(name: str) -> str:
     chosen = os.environ.get("DOCKER_HOST", "")
     if chosen and not chosen.startswith("unix://"):
         raise ConfigurationError(None, "--from", f"{missing}, and DOCKER_HOST does not name a socket of this host")
-    engine = chosen.removeprefix("unix://") or next((path for path in _ENGINES if os.path.exists(path)), None)  # noqa: PTH110 - that raises in a closed directory
+    engine = chosen.removeprefix("unix://") or next((path for path in _ENGINES if Path(path).exists()), None)
     if engine is None:
         raise ConfigurationError(None, "--from", f"{missing}, and no container engine listens at {_ENGINES[0]}")
     try:

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import shutil
 import sqlite3
 import tempfile
@@ -96,7 +95,7 @@ class StoreDatabase:
             raise StoreDatabaseError(
                 f"{path}: cannot be used as the store's database: it is a directory, or its parent is not one"
             )
-        self._was_there = os.path.exists(path)  # noqa: PTH110 - Path.exists raises if the directory is closed
+        self._was_there = path.exists()
         with contextlib.suppress(_DiskError):  # write() reports it
             self._connect()
 

@@ -7,6 +7,7 @@ from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
+from pyminuteman._system.paths import is_missing
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership import HostNotReady, load_key_file, save_key_file
 from pyminuteman.node.token import FLOATING, Token
@@ -53,13 +54,12 @@ def keep_keys(path: Path, token: Token) -> None:
     """
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        exists = path.exists()
     except PermissionError as error:
         remedy = "Run as root, or choose a directory that this user may write"
         raise HostNotReady(path.parent, "", f"cannot hold the cluster's key: {error.strerror}. {remedy}") from None
     except OSError as error:
         raise HostNotReady(path.parent, "", f"cannot hold the cluster's key: {error.strerror}") from error
-    if not exists:
+    if is_missing(path):
         save_key_file(path, token.keys, overwrite=False)
     elif {key.text for key in token.keys}.isdisjoint(key.text for key in load_key_file(path)):
         _log.warning("%s has none of the token's keys, and is used in their place; delete it if the token is newer", path)
