@@ -9,6 +9,8 @@ The guard compares the desired table with the kernel's. After a boot that is emp
 3. A stored hold may have ended while its node was away. So a holder publishes its epoch as ``held-back/``, and a node reads
    only the live nodes that hold back in their present run. Its own stored hold counts only if all who are there have just
    started with one, as after a power cut.
+4. A node that holds nothing back while another does says so in its entry ``held-back/declined``. That hold is not the
+   cluster's, so the node takes none over at its next start.
 """
 
 from __future__ import annotations
@@ -22,14 +24,17 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, encode, head_of
 from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.controller.desired_state import DesiredStateBuilder
-from pyminuteman.controller.kernel.intentions import Author
+from pyminuteman.controller.kernel.intentions import Author, read_sizes
 from pyminuteman.controller.operators.removals import HELD_BACK, held_entry
-from pyminuteman.ipvs.planning.shrinkage import Shrinkage
+from pyminuteman.ipvs import ServiceKey
+from pyminuteman.ipvs.planning.shrinkage import Shrinkage, Sizes
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPKey
+from pyminuteman.vips.table.desired import DesiredState
 from pyminuteman.vips.table.held_backends import merged
 
 _PREFIX: Final = f"{HELD_BACK}/"
+_DECLINED: Final = f"{_PREFIX}declined"
 _PUBLISHERS: Final = 3
 """All nodes begin to hold back at the same moment, so they cannot wait to see who publishes."""
 
@@ -52,6 +57,8 @@ class Holds:
         self._store, self._builder = store, builder
         self._claims: list[Claim] = []
         self._entries: dict[str, bytes] = {}
+        self._left: dict[ServiceKey, int] = {}
+        """How many backends the sources still listed, by the notices that were taken over."""
         self._is_publisher = False
         self._has_read = False
 
@@ -59,7 +66,9 @@ class Holds:
         """Read the held claims once. The store must be complete. ``epochs`` are those of the other live nodes."""
         if self._has_read:
             return
-        self._has_read = True
+        has_declined, self._has_read = self.declines(), True
+        if has_declined:
+            return
         notices, table = self._store.get_all(HELD_BACK), ClaimTable()
         holders = self._holders(notices, epochs)
         for entry in self._store.entries(_PREFIX):
@@ -68,6 +77,7 @@ class Holds:
                 with suppress(ValueError):  # whatever another node wrote
                     table.update(NodeId.parse(node), key, entry.value)
         self._keep(list(filter(None, map(self._builder.would_accept, table.all()))))
+        self._left = read_sizes(b"\n".join(notices[node] for node in sorted(holders & notices.keys())))
         self.vips = merged(claim.vip for claim in self._claims)
         self.taken_over = {claim.vip.key: Author(claim.node, claim.source) for claim in self._claims}
         if self.taken_over and self._store.me in notices:  # or hosts that boot together would miss each other's entries
@@ -80,6 +90,24 @@ class Holds:
         if running or not notices.keys() >= epochs.keys():
             return running
         return {node for node, notice in notices.items() if notice == notices.get(self._store.me)}
+
+    def former_sizes(self, state: DesiredState) -> Sizes:
+        """How many backends the services had whose hold is taken over. A source may have listed replacements since."""
+        return {
+            service.key.packed: len(vip.backends) + self._left[service.key]
+            for key, vip in self.vips.items()
+            for service, _ in state.resolutions[key].services
+            if service.key in self._left
+        }
+
+    def declines(self) -> dict[str, bytes]:
+        """The entry of rule 4, if it applies. It stays as the last run left it, until the store has been read."""
+        me = self._store.me
+        if not self._has_read:
+            return {} if self._store.get(me, _DECLINED) is None else {_DECLINED: b""}
+        if self.vips or self.notice:
+            return {}
+        return {_DECLINED: b""} if self._store.get_all(HELD_BACK).keys() - {me} else {}
 
     def note_sync(self, vips: Mapping[VIPKey, VIP], former: Iterable[Claim], loss: Shrinkage | None, epoch: int) -> bool:
         """Note what the last sync has held back, and the ``former`` claims on those VIPs. Return whether that is news."""

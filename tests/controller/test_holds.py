@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from dataclasses import replace
 
 import pytest
@@ -179,12 +180,12 @@ async def test_a_daemon_that_restarts_goes_on_following_the_health_of_a_vip_that
         assert again.kernel.weights() == FOUR | {12: 0}
 
 
-async def restart(cluster, node, *left):
-    """The kernel keeps its table."""
+async def restart(cluster, node, *left, is_boot=False):
+    """Its registry then lists these VIPs."""
     await node.stop()
     source = Registry()
     source.push(left)
-    again = Node(node.number, Rig(node.kernel, Ledger(node.rig.ledger.path, boot="")), source)
+    again = Node(node.number, Rig() if is_boot else Rig(node.kernel, Ledger(node.rig.ledger.path, boot="")), source)
     again.seed = node.seed + 1000
     cluster.nodes[node.number - 1] = await cluster.boot(again)
     await trio.sleep(15)
@@ -247,6 +248,72 @@ async def test_a_restart_brings_back_no_removal_that_only_a_stricter_host_holds_
             await trio.sleep(120)
         node = await restart(cluster, node, vip(WEB, 11))
         assert (node.kernel.weights(), strict.kernel.weights()) == ({11: 1}, FOUR)
+
+
+@on_virtual_clock
+async def test_a_reboot_spreads_no_hold_that_a_host_has_got_by_being_cut_off(tmp_path):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        reader, away = await cluster.start(read(Registry())), await cluster.start()
+        await say(reader, vip(WEB, *FOUR))
+        cluster.split(2)
+        for numbers in (11, 12), (11,):
+            await say(reader, vip(WEB, *numbers))
+            await trio.sleep(70)
+        cluster.split()
+        await trio.sleep(60)
+        assert away.rig.reconciler.status.held
+        for _ in range(2):
+            reader = await restart(cluster, reader, vip(WEB, 11), is_boot=True)
+            assert (reader.kernel.weights(), reader.rig.reconciler.status.held) == ({11: 1}, None)
+
+        await confirm(away)
+        await say(reader)
+        (reader,) = await reboot(cluster, reader)
+        assert reader.kernel.weights() == {11: 1}
+
+
+@pytest.mark.parametrize("is_boot", [False, True], ids=["while it runs", "while it is off"])
+@pytest.mark.parametrize(("new", "is_small"), [((21, 22, 23), True), ((21,), False)])
+@on_virtual_clock
+async def test_replacements_make_up_for_the_backends_that_are_held(tmp_path, is_boot, new, is_small):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        (node,) = await holding(cluster, 1)
+        if is_boot:
+            node = await restart(cluster, node, vip(WEB, *new), is_boot=True)
+        else:
+            for count in range(len(new)):
+                await say(node, vip(WEB, *new[: count + 1]))
+        await trio.sleep(150)
+        assert node.kernel.weights() == dict.fromkeys(new, 1) | ({} if is_small else FOUR)
+        assert is_small or str(node.rig.reconciler.status.held) == "3 of 4 destinations (75 %)"
+
+
+@on_virtual_clock
+async def test_a_listed_backend_that_returns_is_no_replacement():
+    async with open_cluster() as cluster:
+        node = await cluster.start(read(Registry()))
+        await say(node, vip(WEB, *range(11, 18)))
+        cluster.refusing |= {11, 12}
+        for number in cluster.refusing:
+            await meet_refusal(node, number)
+        await say(node, vip(WEB, 11, 12, 13))
+        cluster.refusing.clear()
+        await trio.sleep(200)
+        assert str(node.rig.reconciler.status.held) == "4 of 7 destinations (57 %)"
+
+
+@on_virtual_clock
+async def test_a_confirmation_is_answered_when_the_stored_hold_is_gone(tmp_path):
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        (node,) = await holding(cluster, 1, left=[vip(WEB, 11)])
+        await node.commands.confirm("", node.rig.reconciler.status.held.identity)
+        shutil.copytree(tmp_path / "1", tmp_path / "after a power cut/1")
+        cluster.disks = tmp_path / "after a power cut"
+        node = await restart(cluster, node, vip(WEB, 11), is_boot=True)
+        assert node.kernel.weights() == {11: 1}
 
 
 @on_virtual_clock

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from hashlib import blake2b
-from typing import NamedTuple
+from types import MappingProxyType
+from typing import Final, NamedTuple
 
 from pyminuteman._util.strings import counted
 from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, DESTINATION_SIZE, WEIGHT, WEIGHT_0, Entry, destination_rows
@@ -18,6 +19,9 @@ from pyminuteman.ipvs.snapshot import Snapshot
 
 KnownOut = Callable[[bytes], Collection[bytes]]
 """Maps a packed service key to the packed keys of its destinations that are known to be out of service."""
+Sizes = Mapping[bytes, int]
+"""How many destinations some services had at most, before a loss was held back. The rest are replacements."""
+NO_SIZES: Final[Sizes] = MappingProxyType({})
 
 
 class Shrinkage(NamedTuple):
@@ -57,7 +61,9 @@ class Shrinkage(NamedTuple):
         return f"{self.lost} of {counted(self.present, 'destination')} ({share})"
 
 
-def shrinkage(current: Snapshot, wanted: Snapshot, scope: Scope, known_out: KnownOut = lambda _service: ()) -> Shrinkage:
+def shrinkage(
+    current: Snapshot, wanted: Snapshot, scope: Scope, known_out: KnownOut = lambda _service: (), sizes: Sizes = NO_SIZES
+) -> Shrinkage:
     """Measure the loss within scope from ``current`` to ``wanted``, which must be in scope."""
     losses: list[tuple[bytes, int]] = []
     present = 0
@@ -73,6 +79,7 @@ def shrinkage(current: Snapshot, wanted: Snapshot, scope: Scope, known_out: Know
                 before = sum(
                     row[WEIGHT] != WEIGHT_0 and row[:DESTINATION_KEY_SIZE] not in out for row in destination_rows(entry[1])
                 )
+                before = min(before, sizes.get(packed, before))
             present += before
             if before > after:
                 losses.append((packed, before - after))
