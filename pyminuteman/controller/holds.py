@@ -94,8 +94,8 @@ class Holds:
     def former_sizes(self, state: DesiredState) -> Sizes:
         """How many backends the services had whose hold is taken over. A source may have listed replacements since."""
         return {
-            service.key.packed: len(vip.backends) + self._left[service.key]
-            for key, vip in self.vips.items()
+            service.key.packed: len(self.vips[key].backends) + self._left[service.key]
+            for key in self.vips.keys() & state.held_back.keys()
             for service, _ in state.resolutions[key].services
             if service.key in self._left
         }
