@@ -1,23 +1,11 @@
 """A file in a directory that this user may not enter is not taken for a missing one."""
 
 import os
-from contextlib import contextmanager
 
 from pyminuteman._system.paths import is_missing
 from pyminuteman.host.files import daemon_runs
 from pyminuteman.sources.kubernetes.access import default_kubeconfigs
-
-
-@contextmanager
-def closed(directory):
-    ours = os.geteuid()
-    directory.chmod(0)
-    os.seteuid(ours or 65534)
-    try:
-        yield
-    finally:
-        os.seteuid(ours)
-        directory.chmod(0o700)
+from tests.support.closed_directory import closed
 
 
 def test_only_what_is_certainly_absent_is_missing(tmp_path):

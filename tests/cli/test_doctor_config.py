@@ -19,6 +19,7 @@ from pyminuteman.doctor.diagnosis import HostCheckOptions
 from pyminuteman.doctor.reach import is_own
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.setup import HostSettings
+from tests.support.closed_directory import closed
 
 WHOLE = """
 node = {bind = "127.0.0.1:7000", state_directory = "/var/lib/other"}
@@ -186,12 +187,12 @@ def test_doctor_names_the_steps_for_podman(tmp_path: Path, monkeypatch: pytest.M
     assert '"Podman" in docs/sources/docker.md' in found.fix
 
 
-def test_doctor_passes_over_a_socket_in_a_closed_directory(monkeypatch: pytest.MonkeyPatch) -> None:
-    def denied(_: Path) -> bool:
-        raise PermissionError
-
-    monkeypatch.setattr(Path, "is_socket", denied)
-    assert list(doctor_config.suggest_sources(None)) == []
+def test_doctor_passes_over_a_socket_in_a_closed_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(doctor_config, "_ENGINES", (tmp_path / "podman.sock",))
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(tmp_path / "podman.sock"))
+        with closed(tmp_path):
+            assert list(doctor_config.suggest_sources(None)) == []
 
 
 def test_doctor_hides_file_findings_from_other_users(ask: Doctor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
