@@ -66,8 +66,8 @@ class Holds:
         """Read the held claims once. The store must be complete. ``epochs`` are those of the other live nodes."""
         if self._has_read:
             return
-        has_declined, self._has_read = self.declines(), True
-        if has_declined:
+        self._has_read = True
+        if self._store.get(self._store.me, _DECLINED) is not None:  # rule 4
             return
         notices, table = self._store.get_all(HELD_BACK), ClaimTable()
         holders = self._holders(notices, epochs)
@@ -100,7 +100,7 @@ class Holds:
             if service.key in self._left
         }
 
-    def declines(self) -> dict[str, bytes]:
+    def declined_entry(self) -> dict[str, bytes]:
         """The entry of rule 4, if it applies. It stays as the last run left it, until the store has been read."""
         me = self._store.me
         if not self._has_read:
