@@ -15,6 +15,7 @@ from pyminuteman.cli import main
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.vips import check_files
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
+from tests.support.closed_directory import closed
 
 
 @pytest.fixture
@@ -62,6 +63,17 @@ def test_check_config_names_a_vip_file_that_the_service_cannot_read(script, tmp_
     assert f"who cannot read '{file}'" in warnings(tmp_path, capsys, text)
     file.chmod(0o644)
     assert "cannot read" not in warnings(tmp_path, capsys, text)
+
+
+def test_check_config_refuses_a_source_in_a_closed_directory_and_accepts_a_missing_one(script, capsys):
+    config, vips = script.with_name("c.toml"), script.with_name("vips")
+    config.write_text(f'node.bind = "127.0.0.1"\n[[source]]\nname = "files"\nplace = "file:{vips}/web.toml"')
+    config.chmod(0o644)
+    assert main(["check-config", "--config", str(config)]) == 0
+    vips.mkdir()
+    with closed(vips):
+        assert main(["check-config", "--config", str(config)]) == 78
+    assert "Permission denied" in capsys.readouterr().err
 
 
 def test_check_config_judges_the_token_file_for_the_service(script, tmp_path, capsys):
