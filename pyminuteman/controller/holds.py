@@ -27,7 +27,7 @@ from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.kernel.intentions import Author, read_sizes
 from pyminuteman.controller.operators.removals import HELD_BACK, held_entry
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.ipvs.planning.shrinkage import Shrinkage, Sizes
+from pyminuteman.ipvs.planning.shrinkage import FormerSizes, Shrinkage
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPKey
 from pyminuteman.vips.table.desired import DesiredState
@@ -91,7 +91,7 @@ class Holds:
             return running
         return {node for node, notice in notices.items() if notice == notices.get(self._store.me)}
 
-    def former_sizes(self, state: DesiredState) -> Sizes:
+    def former_sizes(self, state: DesiredState) -> FormerSizes:
         """How many backends the services had whose hold is taken over. A source may have listed replacements since."""
         return {
             service.key.packed: len(self.vips[key].backends) + self._left[service.key]

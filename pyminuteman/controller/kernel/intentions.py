@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import NodeId
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.ipvs.planning.shrinkage import NO_SIZES, Sizes
+from pyminuteman.ipvs.planning.shrinkage import NO_FORMER_SIZES, FormerSizes
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.table.desired import DesiredState
 
@@ -34,14 +34,14 @@ class Intentions(NamedTuple):
         written: Each node's entry ``written-sources``.
         refused: The services that the policy refuses in whole or in part, with their authors. None stands for any.
         confirmations: Those that were given on other nodes, by name. None until the store has been read.
-        sizes: Those of the services whose hold the next sync takes over.
+        former_sizes: Those of the services whose hold the next sync takes over.
     """
 
     authors: Mapping[VIPKey, Author] = MappingProxyType({})
     written: Mapping[NodeId, bytes] = MappingProxyType({})
     refused: frozenset[tuple[Author, ServiceKey | None]] = frozenset()
     confirmations: Mapping[str, bytes] | None = None
-    sizes: Sizes = NO_SIZES
+    former_sizes: FormerSizes = NO_FORMER_SIZES
 
     def giving_orders(self) -> set[Author]:
         return {Author(str(node), source) for node, entry in self.written.items() for source in lines_of(entry)}

@@ -19,9 +19,9 @@ from pyminuteman.ipvs.snapshot import Snapshot
 
 KnownOut = Callable[[bytes], Collection[bytes]]
 """Maps a packed service key to the packed keys of its destinations that are known to be out of service."""
-Sizes = Mapping[bytes, int]
+FormerSizes = Mapping[bytes, int]
 """How many destinations some services had at most, before a loss was held back. The rest are replacements."""
-NO_SIZES: Final[Sizes] = MappingProxyType({})
+NO_FORMER_SIZES: Final[FormerSizes] = MappingProxyType({})
 
 
 class Shrinkage(NamedTuple):
@@ -62,7 +62,11 @@ class Shrinkage(NamedTuple):
 
 
 def shrinkage(
-    current: Snapshot, wanted: Snapshot, scope: Scope, known_out: KnownOut = lambda _service: (), sizes: Sizes = NO_SIZES
+    current: Snapshot,
+    wanted: Snapshot,
+    scope: Scope,
+    known_out: KnownOut = lambda _service: (),
+    former: FormerSizes = NO_FORMER_SIZES,
 ) -> Shrinkage:
     """Measure the loss within scope from ``current`` to ``wanted``, which must be in scope."""
     losses: list[tuple[bytes, int]] = []
@@ -79,7 +83,7 @@ def shrinkage(
                 before = sum(
                     row[WEIGHT] != WEIGHT_0 and row[:DESTINATION_KEY_SIZE] not in out for row in destination_rows(entry[1])
                 )
-                before = min(before, sizes.get(packed, before))
+                before = min(before, former.get(packed, before))
             present += before
             if before > after:
                 losses.append((packed, before - after))
