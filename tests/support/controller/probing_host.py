@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from math import inf
 from random import Random
 
@@ -13,7 +14,7 @@ from pyminuteman.controller.backends.probes.schedule import Probe, Probes
 from pyminuteman.controller.backends.probes.witnesses import Routes
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.health.results import Result
+from pyminuteman.health.results import Obstacle, Result
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Reach
@@ -48,12 +49,12 @@ class Network:
 
     Every place answers, unless ``answers`` has it, its address, or its path. An answer takes a millisecond, or what ``delays``
     has for the place. ``acks`` has what a place answers to a bare ACK, if that differs. With ``is_unreachable``, the network
-    reports an error for a silent host.
+    reports an error for a silent host. The places in ``switched_off`` are on this link: each 3 s, ARP gives up on them.
     """
 
     def __init__(self, probes: Probes) -> None:
         self.now, self.answers, self.delays, self.probed = 100.0, {}, {}, []
-        self.acks, self.is_unreachable = {}, False
+        self.acks, self.is_unreachable, self.switched_off = {}, False, set()
         self._probes, self._running = probes, []
 
     def step(self, until: float) -> bool:
@@ -78,12 +79,15 @@ class Network:
         if probe.refusal_passes and result is SILENT and self.is_unreachable:
             result = REFUSED
         delay = inf if result is SILENT else self.delays.get(probe.endpoint, 0.001)
+        obstacle = None
+        if probe.endpoint in self.switched_off:
+            result, obstacle, delay = REFUSED, Obstacle.UNREACHABLE, 3 - self.now % 3
         if delay < probe.timeout_seconds:
-            self._running.append((self.now + delay, self._probes.record, probe, result))
+            self._running.append((self.now + delay, partial(self._probes.record, obstacle=obstacle), probe, result))
             return
         self._running.append((self.now + probe.timeout_seconds, self._probes.record, probe, SILENT))
         if delay < probe.listen_seconds:
-            self._running.append((self.now + delay, self._probes.record_late, probe, result))
+            self._running.append((self.now + delay, partial(self._probes.record_late, obstacle=obstacle), probe, result))
 
     def times(self, place: BackendKey) -> list[float]:
         return [at for at, probe in self.probed if probe.endpoint == place]

@@ -305,7 +305,7 @@ class Probes:
             self.host_changes += is_news
             pause = _host_pause_seconds(probes)
         else:
-            is_news = self._record_backend(probes, probe, result, now, is_late=is_late)
+            is_news = self._record_backend(probes, probe, result, now, obstacle, is_late=is_late)
             if probes.result is result:
                 probes.reason = reason
                 probes.obstacle = obstacle
@@ -347,7 +347,9 @@ class Probes:
             timeout = max(timeout, self.policy.timeout_seconds)
         return Probe(subject, probes, probes.endpoint, now, timeout, path)
 
-    def _record_backend(self, probes: BackendProbes, probe: Probe, result: Result, now: float, *, is_late: bool) -> bool:
+    def _record_backend(
+        self, probes: BackendProbes, probe: Probe, result: Result, now: float, obstacle: Obstacle | None, *, is_late: bool
+    ) -> bool:
         before = _outline(probes)
         if probes.answered_at < probes.syn_lost_at > now - _REPEATED_SYN_SECONDS:
             is_late = True  # without the hurry, this silence would have ended unnoticed
@@ -360,7 +362,7 @@ class Probes:
             if probes.is_repeating:
                 return False
         else:
-            _end_silence(probes, probe, now, is_late=is_late)
+            _end_silence(probes, probe, now, obstacle, is_late=is_late)
         if result is Result.PASSED:
             _note_pass(probes, now, is_late=is_late)
         elif not probes.fails:
@@ -422,12 +424,14 @@ def _outline(probes: BackendProbes) -> tuple[object, ...]:
     return probes.result, probes.is_on_probation, bool(probes.hiccups), silence
 
 
-def _end_silence(probes: BackendProbes, probe: Probe, now: float, *, is_late: bool) -> None:
+def _end_silence(probes: BackendProbes, probe: Probe, now: float, obstacle: Obstacle | None, *, is_late: bool) -> None:
     """Count a hiccup if this answer shows that packets were lost, and not just slow."""
     was_silent = probes.is_repeating or probes.result is Result.SILENT
     was_repeated = not probe.path and now - probe.began_at >= probes.round_trip_seconds + _REPEATED_SYN_SECONDS
     if probes.is_dead:
         probes.hiccups = 0  # that was an outage
+    elif obstacle is Obstacle.UNREACHABLE:
+        probes.hiccups = 0  # so is this: the kernel reports a silent neighbour after three ARP requests (arp(7), mcast_solicit)
     elif was_repeated or (was_silent and not is_late):
         probes.hiccups += 1
         probes.hiccup_at = now

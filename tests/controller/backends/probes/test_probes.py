@@ -90,6 +90,20 @@ def test_a_backend_whose_queue_was_full_waits_until_its_clients_have_gone_elsewh
     assert host.out() == {}
 
 
+def test_backends_whose_machines_are_switched_off_stay_out_until_they_answer() -> None:
+    """The network's error ends each silence within 3 s, and must not pass for the answer of an overloaded server."""
+    host = Host(web())
+    host.switched_off = {key(1), key(2), key(3)}
+    host.reports(SILENT, 1, 2, 3)
+    host.run(10)
+    for _ in range(600):
+        host.run(0.1)
+        assert host.weights() == {1: 0, 2: 0, 3: 0, 4: 1}
+    host.switched_off = set()
+    host.run(20)
+    assert host.out() == {}
+
+
 def test_after_a_hiccup_one_silent_probe_is_enough_if_a_client_waits_too() -> None:
     host = after_a_short_silence()
     host.run(4)
