@@ -9,8 +9,8 @@ The guard compares the desired table with the kernel's. After a boot that is emp
 3. A stored hold may have ended while its node was away. So a holder publishes its epoch as ``held-back/``, and a node reads
    only the live nodes that hold back in their present run. Its own stored hold counts only if all who are there have just
    started with one, as after a power cut.
-4. A node that holds nothing back while another does says so in its entry ``held-back/declined``. That hold is not the
-   cluster's, so the node takes none over at its next start.
+4. A node that holds nothing back while another does says so in its entry ``held-back/declined``. It takes no hold over
+   at its next start. Nor does any other node, unless more nodes have the hold than have declined it.
 """
 
 from __future__ import annotations
@@ -67,10 +67,10 @@ class Holds:
         if self._has_read:
             return
         self._has_read = True
-        if self._store.get(self._store.me, _DECLINED) is not None:  # rule 4
-            return
         notices, table = self._store.get_all(HELD_BACK), ClaimTable()
-        holders = self._holders(notices, epochs)
+        holders, declining = self._holders(notices, epochs), self._store.get_all(_DECLINED).keys()
+        if self._store.me in declining or len(holders) <= len(declining & epochs.keys()):  # rule 4
+            return
         for entry in self._store.entries(_PREFIX):
             node, _, key = entry.key.removeprefix(_PREFIX).partition("/")
             if entry.owner in holders:

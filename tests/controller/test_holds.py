@@ -251,7 +251,7 @@ async def test_a_restart_brings_back_no_removal_that_only_a_stricter_host_holds_
 
 
 @on_virtual_clock
-async def test_a_reboot_spreads_no_hold_that_a_host_has_got_by_being_cut_off(tmp_path):
+async def test_no_start_spreads_a_hold_that_a_host_has_got_by_being_cut_off(tmp_path):
     async with open_cluster() as cluster:
         cluster.disks = tmp_path
         reader, away = await cluster.start(read(Registry())), await cluster.start()
@@ -263,6 +263,8 @@ async def test_a_reboot_spreads_no_hold_that_a_host_has_got_by_being_cut_off(tmp
         cluster.split()
         await trio.sleep(60)
         assert away.rig.reconciler.status.held
+        new = await cluster.start()
+        assert (new.kernel.weights(), new.rig.reconciler.status.held) == ({11: 1}, None)
         for _ in range(2):
             reader = await restart(cluster, reader, vip(WEB, 11), is_boot=True)
             assert (reader.kernel.weights(), reader.rig.reconciler.status.held) == ({11: 1}, None)
@@ -271,6 +273,17 @@ async def test_a_reboot_spreads_no_hold_that_a_host_has_got_by_being_cut_off(tmp
         await say(reader)
         (reader,) = await reboot(cluster, reader)
         assert reader.kernel.weights() == {11: 1}
+
+
+@on_virtual_clock
+async def test_one_host_without_the_guard_does_not_keep_a_hold_from_a_new_host():
+    async with open_cluster() as cluster:
+        lenient = await cluster.start(rig=Rig(max_loss_percent=100))
+        reader, _ = await cluster.start(read(Registry())), await cluster.start()
+        await say(reader, vip(WEB, *FOUR))
+        await say(reader)
+        assert lenient.kernel.weights() is None
+        assert (await cluster.start()).kernel.weights() == FOUR
 
 
 @pytest.mark.parametrize("is_boot", [False, True], ids=["while it runs", "while it is off"])
@@ -349,12 +362,13 @@ async def test_a_vip_that_was_never_published_stays_on_its_host():
 
 
 @on_virtual_clock
-async def test_a_new_host_follows_an_order_that_only_a_wary_host_holds_back():
+async def test_a_new_host_follows_an_order_that_only_wary_hosts_hold_back():
     async with open_cluster() as cluster:
         one, wary = await cluster.start(read(PushSource())), await cluster.start(rig=Rig(guards_orders=True))
+        await cluster.start(rig=Rig(guards_orders=True))  # so most nodes have the hold
         await say(one, vip(WEB, *FOUR), vip(API, 11))
         await say(one, vip(API, 11))
-        plain, alike = await cluster.start(), await cluster.start(rig=Rig(guards_orders=True))
+        alike, plain = await cluster.start(rig=Rig(guards_orders=True)), await cluster.start()
         await trio.sleep(5)
         assert [node.kernel.weights() for node in (one, plain, wary, alike)] == [None, None, FOUR, FOUR]
 
