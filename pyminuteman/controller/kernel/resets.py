@@ -31,10 +31,10 @@ from pyminuteman.vips.model import BackendKey
 _PAUSES_SECONDS: Final = (0.05, 0.6, 2.0)
 """Before each round. IPVS forgets the connections just after their destination, and a client answers only twice a second."""
 _FURTHER_PAUSE_SECONDS: Final = 1.0
-"""By then the other kernel answers again, and the last knock has freed the client's port."""
+"""By then the other kernel answers again."""
 _LATE_LOOKS: Final = 3
 _LOOK_SECONDS: Final = 0.2
-"""A pause begins with more looks for answers. A firewall passes a distant client's answer only while its knock has an entry."""
+"""A pause begins with more looks for answers, which free the ports of distant clients."""
 _ROUND_TRIP_SECONDS: Final = 0.2
 """The round trip to a distant client."""
 _FIRST_ROUND_MAX_SECONDS: Final = 1.0
@@ -185,21 +185,21 @@ class Resets:
             except HostSetupError as failure:
                 sent[end] = Knocks(dict.fromkeys(connections, str(failure)))
             first_round.set()  # the clients come first, and only they need the VIP's address
-        await self._collect(sent.values(), ANSWER_SECONDS, is_last=False)
+        await self._collect(sent.values(), ANSWER_SECONDS)
         paused_at = trio.current_time()
-        for look in range(1, _LATE_LOOKS + 1):
-            await self._collect(sent.values(), _LOOK_SECONDS, is_last=look == _LATE_LOOKS)
+        for _ in range(_LATE_LOOKS):
+            await self._collect(sent.values(), _LOOK_SECONDS)
         for end, knocks in sent.items():
             end.note(ends[end], knocks.missed)
             end.reset |= knocks.reset
         return paused_at
 
-    async def _collect(self, sent: Iterable[Knocks], after_seconds: float, *, is_last: bool) -> None:
+    async def _collect(self, sent: Iterable[Knocks], after_seconds: float) -> None:
         if waiting := [knocks for knocks in sent if knocks.awaits_answers]:
             await trio.sleep(after_seconds)  # not in the thread, because the syncs of other namespaces may need it
             for knocks in reversed(waiting):  # the entries of the servers expire first
                 with suppress(HostSetupError):
-                    await self._in_thread(partial(knocks.collect, is_last=is_last))
+                    await self._in_thread(knocks.collect)
 
     async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(in_namespace, self._netns, work, limiter=self._limiter)

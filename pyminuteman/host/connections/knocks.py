@@ -13,8 +13,9 @@ of its own, which the entry translates to the server's. No later knock or connec
 
 Conntrack also shows which knocks were answered. Any answer will do: the other end either gets its reset, or needs none.
 
-The entry of a knock at a client is deleted after that. It would take the client's next connection from the same port for its
-reply, which is never masqueraded (nf_nat_inet_fn in net/netfilter/nf_nat_core.c), and that connection would hang.
+The entry of a knock that a client has answered is deleted. It would take the client's next connection from the same port
+for its reply, which is never masqueraded (nf_nat_inet_fn in net/netfilter/nf_nat_core.c), and that connection would hang.
+That of an unanswered knock stays, because it lets the client's next segment pass a strict firewall and get its reset.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from pyminuteman.addresses import address_family, format_endpoint
 from pyminuteman.host.filter.sets import RESET_MARK
 from pyminuteman.host.kernel_calls import netlink, nfnetlink
 from pyminuteman.host.kernel_calls.conntrack import open_netfilter
-from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
 from pyminuteman.ipvs.connections import Connection
 
 ANSWER_SECONDS: Final = 0.4
@@ -65,7 +66,7 @@ class _Sent(NamedTuple):
     source: RawEndpoint
     target: RawEndpoint
     expires_at: float
-    """When its conntrack entry ends by itself; infinity for one that has to be deleted."""
+    """When its conntrack entry ends by itself; infinity for that of a knock at a client."""
 
 
 class Knocks:
@@ -90,12 +91,12 @@ class Knocks:
         self._open.append(sent)
         self.missed[sent.connection] = UNANSWERED
 
-    def collect(self, *, is_last: bool = True) -> None:
-        """Take the knocks that have been answered out of ``missed``. Unless ``is_last``, the others may still be."""
+    def collect(self) -> None:
+        """Take the knocks that have been answered out of ``missed``."""
         waiting, self._open = self._open, deque()
         try:
             with open_netfilter(None) as netfilter:
-                self._open = deque(sent for sent in waiting if not self._settle(netfilter, sent, is_last=is_last))
+                self._open = deque(sent for sent in waiting if not self._settle(netfilter, sent))
         except OSError:  # a client can be reset without conntrack, and nothing says that it was not
             for sent in waiting:
                 self.missed.pop(sent.connection, None)
@@ -103,9 +104,9 @@ class Knocks:
     def collect_expiring(self, netfilter: socket.socket) -> None:
         """The same for the knocks whose time is up. A long round outlasts their entries."""
         while self._open and self._open[0].expires_at - monotonic() < _TRANSLATION_SECONDS - ANSWER_SECONDS:
-            self._settle(netfilter, self._open.popleft(), is_last=True)
+            self._settle(netfilter, self._open.popleft())
 
-    def _settle(self, netfilter: socket.socket, sent: _Sent, *, is_last: bool) -> bool:
+    def _settle(self, netfilter: socket.socket, sent: _Sent) -> bool:
         try:
             entries = netlink.ask(netfilter, nfnetlink.get_connection(sent.source, sent.target))
         except FileNotFoundError:  # conntrack deletes an entry whose first reply is a reset (nf_conntrack_tcp_packet)
@@ -114,19 +115,13 @@ class Knocks:
             flow = nfnetlink.flow_of(nfnetlink.attributes_of_message(entries[0]))
             is_answered = flow is not None and flow.has_reply
             # The kernel finds an entry by either direction, so this may be that of the client's connection to a routed VIP.
-            if flow is not None and flow.client == sent.source and sent.expires_at == inf:
-                self._free_port(netfilter, sent, flow, is_last=is_last)
+            if flow is not None and is_answered and flow.client == sent.source and sent.expires_at == inf:
+                self.reset.add(sent.connection)
+                with suppress(FileNotFoundError):  # it has ended meanwhile
+                    netlink.ask(netfilter, nfnetlink.delete_flow(flow))
         if is_answered:
             self.missed.pop(sent.connection, None)
         return is_answered
-
-    def _free_port(self, netfilter: socket.socket, sent: _Sent, flow: Flow, *, is_last: bool) -> None:
-        if flow.has_reply:
-            self.reset.add(sent.connection)
-        elif not is_last:
-            return
-        with suppress(FileNotFoundError):  # it has ended meanwhile
-            netlink.ask(netfilter, nfnetlink.delete_flow(flow))
 
 
 def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
@@ -151,7 +146,7 @@ def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
             knocks.missed[connection] = f"{format_endpoint(*virtual)}: {failure.strerror}{hint}"
         else:
             knocks.add(_Sent(connection, virtual, client, inf))
-    knocks.collect(is_last=False)
+    knocks.collect()
     return knocks
 
 
@@ -174,7 +169,7 @@ def knock_at_servers(connections: Iterable[Connection]) -> Knocks:
                 knocks.collect_expiring(netfilter)
     except OSError as failure:
         return Knocks(knocks.missed | dict.fromkeys(known, f"conntrack: {failure.strerror or failure}"))
-    knocks.collect(is_last=False)
+    knocks.collect()
     return knocks
 
 

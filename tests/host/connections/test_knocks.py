@@ -125,7 +125,7 @@ def entries_to(target):
 
 @FAMILIES
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_a_knock_at_a_client_leaves_no_entry_in_the_way_of_its_next_connection(stack, address, is_silent):
+def test_a_knock_at_a_client_leaves_an_entry_only_if_the_client_has_yet_to_be_reset(stack, address, is_silent):
     server = Server(stack, address)
     client, session = server.connect(20_000)
     session.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
@@ -133,7 +133,7 @@ def test_a_knock_at_a_client_leaves_no_entry_in_the_way_of_its_next_connection(s
     nft(RULES + "add rule inet test filter tcp dport 20000 drop" * is_silent)
     connection = Connection("TCP", address, 20_000, *server.place, *server.place, "", 0)
     assert missed(knock_at_clients([connection])) == ({connection: UNANSWERED} if is_silent else {})
-    assert (is_open(client), entries_to((address, 20_000))) == (is_silent, [])
+    assert is_open(client) == bool(entries_to((address, 20_000))) == is_silent
 
 
 @FAMILIES
