@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from pyminuteman.controller.claims.sources import PublishOptions
+from pyminuteman.controller.holds import Holds
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.health_check import HealthCheck
@@ -273,6 +274,16 @@ async def test_no_start_spreads_a_hold_that_a_host_has_got_by_being_cut_off(tmp_
         await say(reader)
         (reader,) = await reboot(cluster, reader)
         assert reader.kernel.weights() == {11: 1}
+
+
+@on_virtual_clock
+async def test_a_start_that_publishes_before_it_has_read_the_store_keeps_a_hold_declined():
+    async with open_cluster() as cluster:
+        lenient, reader = await cluster.start(rig=Rig(max_loss_percent=100)), await cluster.start(read(Registry()))
+        await say(reader, vip(WEB, *FOUR))
+        await say(reader)
+        starting = [Holds(node.runner.store, node.runner.parts.builder) for node in (lenient, reader)]
+        assert [holds.declined_entry() for holds in starting] == [{"held-back/declined": b""}, {}]
 
 
 @on_virtual_clock
