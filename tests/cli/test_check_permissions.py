@@ -71,6 +71,9 @@ def test_check_config_refuses_a_source_in_a_closed_directory_and_accepts_a_missi
     config.chmod(0o644)
     assert main(["check-config", "--config", str(config)]) == 0
     vips.mkdir()
+    (vips / "web.toml").write_text("[[vip")
+    assert main(["check-config", "--config", str(config)]) == 78  # it imports what another user may be unable to read
+    (vips / "web.toml").write_text("# no VIPs")
     with closed(vips):
         assert main(["check-config", "--config", str(config)]) == 78
     assert "Permission denied" in capsys.readouterr().err
