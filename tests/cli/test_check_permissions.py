@@ -11,8 +11,9 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from pyminuteman.api.options import ApiOptions, load_tokens, tls_context
-from pyminuteman.cli import main
+from pyminuteman.cli import config_options, main
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.node.dry_run import rehearse
 from pyminuteman.vips import check_files
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 from tests.support.closed_directory import closed
@@ -65,18 +66,17 @@ def test_check_config_names_a_vip_file_that_the_service_cannot_read(script, tmp_
     assert "cannot read" not in warnings(tmp_path, capsys, text)
 
 
-def test_check_config_refuses_a_source_in_a_closed_directory_and_accepts_a_missing_one(script, capsys):
-    config, vips = script.with_name("c.toml"), script.with_name("vips")
-    config.write_text(f'node.bind = "127.0.0.1"\n[[source]]\nname = "files"\nplace = "file:{vips}/web.toml"')
-    config.chmod(0o644)
-    assert main(["check-config", "--config", str(config)]) == 0
+def test_a_source_in_a_closed_directory_is_a_mistake_and_a_missing_one_is_not(script):
+    """It does not run the command, which looks for its packages where another user may not."""
+    file, vips = script.with_name("c.toml"), script.with_name("vips")
+    file.write_text(f'node.bind = "127.0.0.1"\n[[source]]\nname = "files"\nplace = "file:{vips}/web.toml"')
+    config = config_options.load(file, {})
+    mistakes, warnings = rehearse(config, {"file"})
+    assert (len(mistakes), len(warnings)) == (0, 1)
     vips.mkdir()
-    (vips / "web.toml").write_text("[[vip")
-    assert main(["check-config", "--config", str(config)]) == 78  # it imports what another user may be unable to read
-    (vips / "web.toml").write_text("# no VIPs")
     with closed(vips):
-        assert main(["check-config", "--config", str(config)]) == 78
-    assert "Permission denied" in capsys.readouterr().err
+        (mistake,), _ = rehearse(config, {"file"})
+    assert "Permission denied" in str(mistake)
 
 
 def test_check_config_judges_the_token_file_for_the_service(script, tmp_path, capsys):
