@@ -69,7 +69,9 @@ class Holds:
         self._has_read = True
         notices, table = self._store.get_all(HELD_BACK), ClaimTable()
         holders, declining = self._holders(notices, epochs), self._store.get_all(_DECLINED).keys()
-        if self._store.me in declining or len(holders) <= len(declining & epochs.keys()):  # rule 4
+        if self._store.me in declining:  # rule 4
+            return
+        if len(holders) <= len(declining & epochs.keys()):
             return
         for entry in self._store.entries(_PREFIX):
             node, _, key = entry.key.removeprefix(_PREFIX).partition("/")

@@ -373,6 +373,16 @@ async def test_a_vip_that_was_never_published_stays_on_its_host():
 
 
 @on_virtual_clock
+async def test_a_new_wary_host_follows_an_order_that_half_of_the_hosts_have_followed():
+    async with open_cluster() as cluster:
+        one, wary = await cluster.start(read(PushSource())), await cluster.start(rig=Rig(guards_orders=True))
+        await say(one, vip(WEB, *FOUR), vip(API, 11))
+        await say(one, vip(API, 11))
+        alike = await cluster.start(rig=Rig(guards_orders=True))
+        assert [node.kernel.weights() for node in (one, wary, alike)] == [None, FOUR, None]
+
+
+@on_virtual_clock
 async def test_a_new_host_follows_an_order_that_only_wary_hosts_hold_back():
     async with open_cluster() as cluster:
         one, wary = await cluster.start(read(PushSource())), await cluster.start(rig=Rig(guards_orders=True))
