@@ -3,9 +3,10 @@
 The guard compares the desired table with the kernel's. After a boot that is empty, so the guard alone would hold nothing.
 
 1. The first nodes publish the claims whose removal they hold back, as ``held-back/NODE/KEY``. ``NODE`` has made the claim, and
-   ``KEY`` is that of its own entry. No running node reads them.
+   ``KEY`` is that of its own entry. With them goes ``held-back/sizes``, which says how many backends those services had
+   before. No running node reads them.
 2. A node that starts reads them, as far as its own policy accepts them. If its kernel is empty, it puts them there. Its next
-   sync lacks them, so its own guard judges their removal as the others' did.
+   sync lacks them, so its own guard judges their removal as the others' did. Each must then pass a probe.
 3. A stored hold may have ended while its node was away. So a holder publishes its epoch as ``held-back/``, and a node reads
    only the live nodes that hold back in their present run. Its own stored hold counts only if all who are there have just
    started with one, as after a power cut.
@@ -24,17 +25,17 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, encode, head_of
 from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.controller.desired_state import DesiredStateBuilder
+from pyminuteman.controller.kernel.held_vips import HeldVIPs
 from pyminuteman.controller.kernel.intentions import Author, read_sizes
-from pyminuteman.controller.operators.removals import HELD_BACK, held_entry
-from pyminuteman.ipvs import ServiceKey
+from pyminuteman.controller.operators.removals import HELD_BACK, held_entry, sizes_entry
 from pyminuteman.ipvs.planning.shrinkage import FormerSizes, Shrinkage
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPKey
-from pyminuteman.vips.table.desired import DesiredState
 from pyminuteman.vips.table.held_backends import merged
 
 _PREFIX: Final = f"{HELD_BACK}/"
 _DECLINED: Final = f"{_PREFIX}declined"
+_SIZES: Final = f"{_PREFIX}sizes"
 _PUBLISHERS: Final = 3
 """All nodes begin to hold back at the same moment, so they cannot wait to see who publishes."""
 
@@ -46,6 +47,7 @@ class Holds:
         vips: The backends whose removal is held back.
         notice: The entries that tell the other nodes of it.
         taken_over: The authors of the VIPs that this node is taking over. The loop empties it after the syncs of rule 2.
+        former_sizes: How many backends the services had before their hold. A source may have listed replacements since.
         published_sources: Set by the caller: the names of this node's sources whose claims other nodes may have.
     """
 
@@ -53,12 +55,11 @@ class Holds:
         self.vips: Mapping[VIPKey, VIP] = {}
         self.notice: dict[str, bytes] = {}
         self.taken_over: dict[VIPKey, Author] = {}
+        self.former_sizes: FormerSizes = {}
         self.published_sources: Container[str] = ()
         self._store, self._builder = store, builder
         self._claims: list[Claim] = []
         self._entries: dict[str, bytes] = {}
-        self._left: dict[ServiceKey, int] = {}
-        """How many backends the sources still listed, by the notices that were taken over."""
         self._is_publisher = False
         self._has_read = False
 
@@ -79,7 +80,8 @@ class Holds:
                 with suppress(ValueError):  # whatever another node wrote
                     table.update(NodeId.parse(node), key, entry.value)
         self._keep(list(filter(None, map(self._builder.would_accept, table.all()))))
-        self._left = read_sizes(b"\n".join(notices[node] for node in sorted(holders & notices.keys())))
+        sizes = read_sizes(b"\n".join(self._store.get(node, _SIZES) or b"" for node in sorted(holders)))
+        self.former_sizes = {key.packed: size for key, size in sizes.items()}
         self.vips = merged(claim.vip for claim in self._claims)
         self.taken_over = {claim.vip.key: Author(claim.node, claim.source) for claim in self._claims}
         if self.taken_over and self._store.me in notices:  # or hosts that boot together would miss each other's entries
@@ -93,15 +95,6 @@ class Holds:
             return running
         return {node for node, notice in notices.items() if notice == notices.get(self._store.me)}
 
-    def former_sizes(self, state: DesiredState) -> FormerSizes:
-        """How many backends the services had whose hold is taken over. A source may have listed replacements since."""
-        return {
-            service.key.packed: len(self.vips[key].backends) + self._left[service.key]
-            for key in self.vips.keys() & state.held_back.keys()
-            for service, _ in state.resolutions[key].services
-            if service.key in self._left
-        }
-
     def declined_entry(self) -> dict[str, bytes]:
         """The entry of rule 4, if it applies. It stays as the last run left it, until the store has been read."""
         me = self._store.me
@@ -111,16 +104,17 @@ class Holds:
             return {}
         return {_DECLINED: b""} if self._store.get_all(HELD_BACK).keys() - {me} else {}
 
-    def note_sync(self, vips: Mapping[VIPKey, VIP], former: Iterable[Claim], loss: Shrinkage | None, epoch: int) -> bool:
-        """Note what the last sync has held back, and the ``former`` claims on those VIPs. Return whether that is news."""
+    def note_sync(self, held: HeldVIPs, loss: Shrinkage | None, epoch: int) -> bool:
+        """Note what the last sync has held back. Return whether that is news."""
         before = self.vips, self.notice
         if not self.taken_over:
-            self.vips, self.notice = vips, held_entry(loss, self._builder.state)
+            self.vips, self.former_sizes = held.vips, held.former_sizes
+            self.notice = held_entry(loss, self._builder.state)
             if self.notice:
                 self.notice[_PREFIX] = b"%d" % epoch
             me = str(self._store.me)
-            public = (claim for claim in former if claim.node != me or claim.source in self.published_sources)
-            self._keep(_held_part([*self._claims, *public], vips))
+            public = (claim for claim in held.former_claims if claim.node != me or claim.source in self.published_sources)
+            self._keep(_held_part([*self._claims, *public], self.vips))
         return (self.vips, self.notice) != before
 
     def _keep(self, claims: list[Claim]) -> None:
@@ -133,7 +127,7 @@ class Holds:
             self._is_publisher = False
         elif sum(node < self._store.me for node in live) < _PUBLISHERS:
             self._is_publisher = True
-        return self._entries if self._is_publisher else {}
+        return {**self._entries, _SIZES: sizes_entry(self.former_sizes)} if self._is_publisher else {}
 
 
 def _entries_of(claims: Iterable[Claim]) -> dict[str, bytes]:

@@ -314,6 +314,38 @@ async def test_replacements_make_up_for_the_backends_that_are_held(tmp_path, is_
         assert is_small or str(node.rig.reconciler.status.held) == "3 of 4 destinations (75 %)"
 
 
+@pytest.mark.parametrize(("new", "is_small"), [((21, 22, 23), True), ((11, 21, 22), True), ((21,), False)])
+@on_virtual_clock
+async def test_a_host_that_boots_after_the_replacements_judges_them_as_the_others_do(new, is_small):
+    async with open_cluster() as cluster:
+        reader, _ = await holding(cluster)
+        await say(reader, vip(WEB, *new))
+        booted = await cluster.start()
+        await trio.sleep(150)
+        assert booted.kernel.weights() == reader.kernel.weights() == dict.fromkeys(new, 1) | ({} if is_small else FOUR)
+        assert booted.rig.reconciler.status.held == reader.rig.reconciler.status.held
+
+
+@pytest.mark.parametrize("scheduler", ["wlc", "dh"], ids=["at weight 0", "without a row"])
+@pytest.mark.parametrize(("left", "off"), [((11,), {12, 13, 14}), ((11,), {12}), ((), {12, 13})])
+@on_virtual_clock
+async def test_a_new_host_uses_only_the_held_backends_that_answer(left, off, scheduler):
+    def web(*numbers):
+        return [replace(vip(WEB, *numbers), settings=VIPSettings(scheduler=scheduler))] if numbers else []
+
+    async with open_cluster() as cluster:
+        reader, _ = await holding(cluster, first=web(*FOUR)[0], left=web(*left))
+        cluster.silent |= off
+        new = await cluster.start()
+        for seconds in 0.05, 120:  # the first is shorter than the timeout of a probe
+            await trio.sleep(seconds)
+            assert {number for number, weight in new.kernel.weights().items() if weight} == FOUR.keys() - off
+        cluster.silent.clear()
+        await trio.sleep(60)
+        assert new.kernel.weights() == FOUR
+        assert new.rig.reconciler.status.held == reader.rig.reconciler.status.held
+
+
 @on_virtual_clock
 async def test_a_listed_backend_that_returns_is_no_replacement():
     async with open_cluster() as cluster:

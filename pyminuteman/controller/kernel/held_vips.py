@@ -20,6 +20,7 @@ from itertools import chain
 
 from pyminuteman.controller.kernel.held_back import Losses, packed_endpoint
 from pyminuteman.ipvs import Destination, InvalidDestinationError, ServiceKey, Snapshot
+from pyminuteman.ipvs.planning.shrinkage import FormerSizes
 from pyminuteman.ipvs.planning.weight_zero import service_to_hold
 from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, WEIGHT, WEIGHT_0, Entry, destination_keys, destination_rows
 from pyminuteman.ipvs.snapshot import pack_service
@@ -38,6 +39,7 @@ class HeldVIPs:
         self.vips: Mapping[VIPKey, VIP] = {}
         self.former_claims: list[Claim] = []
         """The claims that those VIPs had before the last sync."""
+        self.former_sizes: FormerSizes = {}
         self._state = DesiredState()
         self._synced: Mapping[VIPKey, Resolution] = {}
         """The resolutions of the last sync, which still have the backends that the next one may hold back."""
@@ -104,7 +106,7 @@ class HeldVIPs:
                 versions.append(known[packed])
             if versions:  # rule 4
                 self._by_service[packed] = versions[0].with_backends(_held_backends(packed, losses, versions, own_addresses))
-        self.vips = merged(self._by_service.values())
+        self.vips, self.former_sizes = merged(self._by_service.values()), losses.former_sizes
         self.former_claims = [claim for key in self.vips if key in synced for claim in synced[key].claims]
 
 

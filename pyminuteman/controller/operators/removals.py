@@ -21,7 +21,7 @@ from pyminuteman.controller.claims.entries import WRITTEN
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.intentions import HeldElsewhere, lines_of, listed_backends, read_sizes
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.ipvs.planning.shrinkage import Shrinkage
+from pyminuteman.ipvs.planning.shrinkage import FormerSizes, Shrinkage
 from pyminuteman.kv.operations import Assign, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
 from pyminuteman.vips.table.desired import DesiredState
@@ -62,6 +62,12 @@ def held_entry(loss: Shrinkage | None, state: DesiredState) -> dict[str, bytes]:
         return {}
     lines = _lines(sizes_after(loss, state))[:_SERVICES_IN_A_PART]
     return {HELD_BACK: "\n".join([str(loss), *lines]).encode()}
+
+
+def sizes_entry(sizes: FormerSizes) -> bytes:
+    """The value from which :func:`read_sizes` gets these sizes, for the same services that :func:`held_entry` names."""
+    lines = _lines({ServiceKey.from_packed(packed): size for packed, size in sizes.items()})
+    return "\n".join(lines[:_SERVICES_IN_A_PART]).encode()
 
 
 def held_elsewhere(entries: Mapping[NodeId, bytes], me: NodeId, own: Shrinkage | None) -> HeldElsewhere | None:
