@@ -346,6 +346,27 @@ async def test_a_new_host_uses_only_the_held_backends_that_answer(left, off, sch
         assert new.rig.reconciler.status.held == reader.rig.reconciler.status.held
 
 
+@pytest.mark.parametrize("is_boot", [False, True], ids=["a restart", "a boot"])
+@pytest.mark.parametrize("left", [(), (11,)], ids=["an empty answer", "scaled down"])
+@on_virtual_clock
+async def test_a_boot_takes_udp_backends_over_only_for_a_vip_that_would_have_none(tmp_path, left, is_boot):
+    def dns(*numbers):
+        return [VIP.udp("11.0.0.53", 53, vip(WEB, *numbers).backends)] if numbers else []
+
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        reader = await cluster.start(read(Registry()))
+        node = await cluster.start(read(Registry()), Rig(ledger=Ledger(tmp_path / "ledger", boot="")))
+        await say(reader, *dns(*FOUR))
+        await say(reader, *dns(*left))
+        (service,) = reader.rig.reconciler.served
+        node = await restart(cluster, node, is_boot=is_boot)
+        await trio.sleep(120)
+        assert node.kernel.weights(service) == ({11: 1} if left and is_boot else FOUR)
+        await confirm(reader)
+        assert reader.kernel.weights(service) == node.kernel.weights(service) == (dict.fromkeys(left, 1) or None)
+
+
 @on_virtual_clock
 async def test_a_listed_backend_that_returns_is_no_replacement():
     async with open_cluster() as cluster:
