@@ -7,7 +7,7 @@ The guard compares the desired table with the kernel's. After a boot that is emp
    before. No running node reads them.
 2. A node that starts reads them, as far as its own policy accepts them. If its kernel is empty, it puts them there. Its next
    sync lacks them, so its own guard judges their removal as the others' did. Each must then pass a probe.
-   Only TCP can be probed, so it puts others there only for a VIP that would have no backend.
+   Only TCP can be probed, so it takes other backends over only for a VIP that would have no backend.
 3. A stored hold may have ended while its node was away. So a holder publishes its epoch as ``held-back/``, and a node reads
    only the live nodes that hold back in their present run. Its own stored hold counts only if all who are there have just
    started with one, as after a power cut.
@@ -65,7 +65,7 @@ class Holds:
         self._is_publisher = False
         self._has_read = False
 
-    def take_over(self, epochs: Mapping[NodeId, int], *, is_kernel_empty: bool) -> None:
+    def take_over(self, epochs: Mapping[NodeId, int]) -> None:
         """Read the held claims once. The store must be complete. ``epochs`` are those of the other live nodes."""
         if self._has_read:
             return
@@ -82,7 +82,7 @@ class Holds:
                 with suppress(ValueError):  # whatever another node wrote
                     table.update(NodeId.parse(node), key, entry.value)
         claims = filter(None, map(self._builder.would_accept, table.all()))
-        self._keep([claim for claim in claims if not is_kernel_empty or self._is_worth_trying(claim.vip.key)])
+        self._keep([claim for claim in claims if self._is_worth_trying(claim.vip.key)])
         sizes = read_sizes(b"\n".join(self._store.get(node, _SIZES) or b"" for node in sorted(holders)))
         self.former_sizes = {key.packed: size for key, size in sizes.items()}
         self.vips = merged(claim.vip for claim in self._claims)
@@ -92,7 +92,7 @@ class Holds:
             self._is_publisher = any(key.startswith(_PREFIX) for key in self._store.own().keys() - {_PREFIX})
 
     def _is_worth_trying(self, key: VIPKey) -> bool:
-        """Whether this VIP's held backends go into an empty kernel (rule 2)."""
+        """Whether this VIP's held backends are taken over (rule 2)."""
         listed = self._builder.table.vips.get(key)
         if listed is None or key.protocol is Protocol.TCP:
             return True

@@ -368,6 +368,23 @@ async def test_a_boot_takes_udp_backends_over_only_for_a_vip_that_would_have_non
 
 
 @on_virtual_clock
+async def test_a_restart_brings_back_no_udp_backends_that_the_boot_has_left_out(tmp_path):
+    def both(*numbers):
+        return vip(WEB, *numbers), VIP.udp("11.0.0.53", 53, vip(WEB, *numbers).backends)
+
+    async with open_cluster() as cluster:
+        cluster.disks = tmp_path
+        reader = await cluster.start(read(Registry()))
+        await say(reader, *both(*FOUR))
+        await say(reader, *both(11))
+        (dns,) = {*reader.rig.reconciler.served} - {WEB}
+        node = await cluster.start(read(Registry()), Rig(ledger=Ledger(tmp_path / "ledger", boot="")))
+        await trio.sleep(5)
+        node = await restart(cluster, node)
+        assert (node.kernel.weights(WEB), node.kernel.weights(dns)) == (FOUR, {11: 1})
+
+
+@on_virtual_clock
 async def test_a_listed_backend_that_returns_is_no_replacement():
     async with open_cluster() as cluster:
         node = await cluster.start(read(Registry()))
