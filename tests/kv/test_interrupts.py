@@ -175,6 +175,7 @@ async def test_forks_copies_and_other_loops_get_errors_that_say_why(tmp_path: Pa
 
 
 @needs_etcd
+@pytest.mark.long
 @pytest.mark.trio
 async def test_the_etcd_store_refuses_them_too() -> None:
     async with etcd_nodes() as nodes:
@@ -182,6 +183,7 @@ async def test_the_etcd_store_refuses_them_too() -> None:
 
 
 @needs_etcd
+@pytest.mark.long
 @pytest.mark.parametrize("kind", WRITES)
 def test_the_call_after_a_cancelled_one_is_right_in_etcd(kind: str) -> None:
     async def attempt(point: int) -> bool:
