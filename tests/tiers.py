@@ -63,7 +63,9 @@ LENGTHY = (
     "server/web/test_live_page.", "docs/test_compose.", "docs/test_deploy.", "docs/test_migration.", "docs/test_untidy_host.",
     "examples/test_docker_example.", "kernel/test_deploy_beside_daemon.", "kernel/test_held_backends.",
     "kernel/test_ports_behind_haproxy.", "kernel/test_redis_failover.", "kernel/test_registry_restarts.", "kernel/test_soak.",
-    "kernel/test_trace.", "docs/test_nomad_page.", "docs/test_bgp.",
+    "kernel/test_trace.", "docs/test_nomad_page.", "docs/test_bgp.", "docs/test_how_to.", "docs/test_postgresql.",
+    "kernel/test_alerts.", "kernel/test_floating_neighbours.", "kernel/test_floating_under_systemd.",
+    "kernel/test_mesos_traffic.", "kernel/test_provider_address.", "simulation/test_thousand.",
 )  # fmt: skip
 """Files whose long tests take about a minute or more. Shorter tests in CI cover the same parts."""
 BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")

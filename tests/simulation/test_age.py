@@ -88,6 +88,7 @@ async def measure(fleet, node):
 
 
 @pytest.mark.heavy
+@pytest.mark.lengthy
 @on_virtual_clock
 async def test_ten_times_the_churn_leaves_no_more_behind(tmp_path, monkeypatch):
     # These limits shrink like the day, so that the first turn reaches them.

@@ -259,6 +259,7 @@ def test_the_filter_knows_states_ignores_accents_and_can_be_cleared(
     assert find("cafe") == find("CAFÉ") == [vip_of(number) for number in range(3, 300, 50)]
 
 
+@pytest.mark.lengthy
 def test_ten_tabs_work_hidden_or_side_by_side(page: Browser, few: PageNode) -> None:
     with windows(page) as first:
         show(page, few, PHONE)
