@@ -67,7 +67,7 @@ LENGTHY = (
     "kernel/test_alerts.", "kernel/test_floating_neighbours.", "kernel/test_floating_under_systemd.",
     "kernel/test_mesos_traffic.", "kernel/test_provider_address.", "simulation/test_thousand.",
 )  # fmt: skip
-"""Files whose long tests take about a minute or more. Shorter tests in CI cover the same parts."""
+"""Files whose long tests take about a minute or more. A single test can also carry the mark itself."""
 BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")
 """Long tests that compute and hardly wait, unless they need a kernel."""
 DETERMINISTIC = (
