@@ -66,6 +66,7 @@ LENGTHY = (
     "kernel/test_trace.", "docs/test_nomad_page.", "docs/test_bgp.", "docs/test_how_to.", "docs/test_postgresql.",
     "kernel/test_alerts.", "kernel/test_floating_neighbours.", "kernel/test_floating_under_systemd.",
     "kernel/test_mesos_traffic.", "kernel/test_provider_address.", "simulation/test_thousand.",
+    "docs/test_prometheus_page.", "kernel/test_valgrind.",
 )  # fmt: skip
 """Files whose long tests take about a minute or more. A single test can also carry the mark itself."""
 BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")

@@ -215,6 +215,7 @@ def br_netfilter() -> Iterator[None]:
         subprocess.run(["rmmod", "br_netfilter"], check=True)
 
 
+@pytest.mark.lengthy
 @pytest.mark.kernel(timeout=1200)
 @pytest.mark.usefixtures("br_netfilter")
 def test_containers_reach_a_vip_from_their_own_network_from_another_and_from_a_backend(tmp_path: Path) -> None:

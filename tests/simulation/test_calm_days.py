@@ -18,7 +18,7 @@ FAULTS = {
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 60))])
+@pytest.mark.parametrize("seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.lengthy) for seed in range(20, 60))])
 def test_harmless_events_do_no_harm(seed: int) -> None:
     outcome = run_seed(seed)
     assert not outcome.findings, "\n".join((*outcome.story[-40:], *outcome.findings))

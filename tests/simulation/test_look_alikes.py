@@ -47,7 +47,7 @@ FAULTS = {
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    "seed", [*range(36), *ONCE_FALSE_ALARMS, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(36, 120))]
+    "seed", [*range(36), *ONCE_FALSE_ALARMS, *(pytest.param(seed, marks=pytest.mark.lengthy) for seed in range(36, 120))]
 )
 def test_only_grey_backends_are_passed_over_and_never_more_than_half(seed: int) -> None:
     outcome = run_seed(seed)

@@ -77,7 +77,7 @@ OUT_OF_ORDER = (175, 263, 326, 343)
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in (*range(6, 76), *OUT_OF_ORDER))]
+    "seed", [*range(25), *OUT_OF_ORDER, *(pytest.param(seed, marks=pytest.mark.lengthy) for seed in range(25, 76))]
 )
 def test_a_host_that_stayed_keeps_to_the_primary(seed: int) -> None:
     holds(run_seed(seed))
