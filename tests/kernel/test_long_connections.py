@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from pyminuteman.addresses import format_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
@@ -170,3 +171,25 @@ def test_a_cut_of_two_hosts_leaves_none_at_the_drained_server_and_breaks_no_othe
     assert site.minuteman(*drain).returncode == 5  # the next drain does not cut
     assert works(*again)
     site.assert_nothing_new()
+
+
+@pytest.mark.parametrize(("node", "version"), [(HOST, 4), (OUTSIDE, 6)])
+def test_a_drain_waits_for_a_client_that_has_connected_again_from_the_same_port(tmp_path, stack, node, version):
+    site = Site(stack, tmp_path, "auto")
+    address = site.host.address(FIRST, version)
+    backend = format_endpoint(address, PORT)
+    site.add(4, 81, SECOND, site.host.address(SECOND, 4))  # `start` waits for the address of IPv4
+    site.add(version, 80, FIRST, address)
+    site.start(HOST)
+    cut = site.connect(node, version, 80, address, own_port=20_000)
+    with DaemonClient(site.cluster.socket(HOST)) as client:
+        client.drain(backend=backend)
+        client.wait_drained(backend=backend, timeout_seconds=0.1, cut=True)
+        until(lambda: not any(map(is_open, cut)), "both ends are reset")
+        cut[0].close()
+        client.undrain(backend=backend)
+    until(lambda: backend in site.host.run(HOST, "ipvsadm", "-Ln"), "the backend is back")
+    again = site.connect(node, version, 80, address, own_port=20_000)
+    time.sleep(4)  # the other rounds of knocks
+    assert site.minuteman("drain", "backend", backend, "--yes", "--wait", "2s").returncode == 5
+    assert works(*again)

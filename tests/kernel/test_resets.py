@@ -217,7 +217,7 @@ def test_a_client_that_is_reset_connects_again_from_the_same_port(tmp_path: Path
         successor.connect_ex((VIPS[version], PORT))
         successor.settimeout(PATIENCE_SECONDS)
     expect_answers(again)
-    time.sleep(5)  # the other rounds of knocks
+    time.sleep(5 + 12)  # the other rounds of knocks, and then the ten seconds for which IPVS keeps a connection that was reset
     expect_answers(again)
 
 

@@ -16,6 +16,10 @@ Conntrack also shows which knocks were answered. Any answer will do: the other e
 The entry of a knock that a client has answered is deleted. It would take the client's next connection from the same port
 for its reply, which is never masqueraded (nf_nat_inet_fn in net/netfilter/nf_nat_core.c), and that connection would hang.
 That of an unanswered knock stays, because it lets the client's next segment pass a strict firewall and get its reset.
+
+A client gets no knock if IPVS masquerades a new connection from its port. Conntrack would give the knock another source port,
+because the two entries clash (get_unique_tuple in nf_nat_core.c). The client would answer with a reset, which IPVS takes for
+the end of the new connection. It would then forget that connection after ten idle seconds.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ import ctypes
 import socket
 import struct
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from errno import EACCES
 from functools import cache
@@ -38,7 +42,7 @@ from pyminuteman.addresses import address_family, format_endpoint
 from pyminuteman.host.filter.sets import RESET_MARK
 from pyminuteman.host.kernel_calls import netlink, nfnetlink
 from pyminuteman.host.kernel_calls.conntrack import open_netfilter
-from pyminuteman.host.kernel_calls.nfnetlink import RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
 from pyminuteman.ipvs.connections import Connection
 
 ANSWER_SECONDS: Final = 0.4
@@ -108,11 +112,10 @@ class Knocks:
 
     def _settle(self, netfilter: socket.socket, sent: _Sent) -> bool:
         try:
-            entries = netlink.ask(netfilter, nfnetlink.get_connection(sent.source, sent.target))
+            flow = _flow_between(netfilter, sent.source, sent.target)
         except FileNotFoundError:  # conntrack deletes an entry whose first reply is a reset (nf_conntrack_tcp_packet)
             is_answered = monotonic() < sent.expires_at
         else:
-            flow = nfnetlink.flow_of(nfnetlink.attributes_of_message(entries[0]))
             is_answered = flow is not None and flow.has_reply
             # The kernel finds an entry by either direction, so this may be that of the client's connection to a routed VIP.
             if flow is not None and is_answered and flow.client == sent.source and sent.expires_at == inf:
@@ -124,10 +127,39 @@ class Knocks:
         return is_answered
 
 
-def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
-    """It does not wait for answers. A connection that IPVS still has is not harmed."""
+def _flow_between(netfilter: socket.socket, source: RawEndpoint, target: RawEndpoint) -> Flow | None:
+    """Raises FileNotFoundError if conntrack has no such entry."""
+    entries = netlink.ask(netfilter, nfnetlink.get_connection(source, target))
+    return nfnetlink.flow_of(nfnetlink.attributes_of_message(entries[0]))
+
+
+def _has_successor(netfilter: socket.socket, connection: Connection, *, is_first: bool) -> bool:
+    client, virtual = (connection.client, connection.client_port), (connection.virtual, connection.virtual_port)
+    try:
+        flow = _flow_between(netfilter, client, virtual)
+    except OSError:
+        return False
+    if flow is None or flow.client != client:  # the entry of an earlier knock has the other direction
+        return False
+    if is_first and flow.server == (connection.destination, connection.destination_port):
+        return (
+            False  # before Linux 5.9, IPVS keeps the cut connection until a packet meets it, such as the answer to this knock
+        )
+    return flow.server != virtual
+
+
+def _without_successors(connections: Iterable[Connection], *, is_first: bool) -> Iterator[Connection]:
+    """Each one is looked up just before its knock, because a long round gives the clients time to connect again."""
+    left = iter(connections)
+    with suppress(OSError), open_netfilter(None) as netfilter:
+        yield from (connection for connection in left if not _has_successor(netfilter, connection, is_first=is_first))
+    yield from left  # a client can be reset without conntrack
+
+
+def knock_at_clients(connections: Iterable[Connection], *, is_first: bool = False) -> Knocks:
+    """It does not wait for answers. ``is_first`` says that the connections have only just been cut."""
     knocks, is_local = Knocks(), cache(is_assigned)
-    for connection in connections:
+    for connection in _without_successors(connections, is_first=is_first):
         virtual, client = (connection.virtual, connection.virtual_port), (connection.client, connection.client_port)
         try:
             with socket.socket(address_family(connection.virtual)) as sock:
