@@ -155,12 +155,10 @@ class Resets:
         try:
             # A client that is still connecting would take our SYN for an answer. By the last round it has repeated its own.
             opened = [connection for connection in connections if connection.state not in OPENING]
-            clients = _End(partial(knock_at_clients, is_first=True), connections)
-            servers = _End(knock_at_servers, connections)
+            clients, servers = _End(knock_at_clients, connections), _End(knock_at_servers, connections)
             first, second, third = _PAUSES_SECONDS
             await trio.sleep(first)
             paused_at = await self._round({clients: opened, servers: opened}, first_round)
-            clients.knock = knock_at_clients
             await trio.sleep_until(paused_at + second)
             not_reset = [connection for connection in opened if connection not in clients.reset]
             paused_at = await self._round({clients: not_reset, servers: opened}, first_round)

@@ -43,6 +43,7 @@ from pyminuteman.host.filter.sets import RESET_MARK
 from pyminuteman.host.kernel_calls import netlink, nfnetlink
 from pyminuteman.host.kernel_calls.conntrack import open_netfilter
 from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
+from pyminuteman.host.sysctls import kernel_version
 from pyminuteman.ipvs.connections import Connection
 
 ANSWER_SECONDS: Final = 0.4
@@ -63,6 +64,8 @@ _TICK_SECONDS: Final = 0.01
 _DECOY_PORTS: Final = range(1024, 65536)
 """They are used in turn, and there are more of them than knocks in the life of a translation."""
 _turns: Final = count()
+_FORGETS_AT_ONCE: Final = 5, 9
+"""Before this Linux, IPVS keeps a cut connection until a packet meets it, such as the answer to a knock."""
 
 
 class _Sent(NamedTuple):
@@ -133,7 +136,7 @@ def _flow_between(netfilter: socket.socket, source: RawEndpoint, target: RawEndp
     return nfnetlink.flow_of(nfnetlink.attributes_of_message(entries[0]))
 
 
-def _has_successor(netfilter: socket.socket, connection: Connection, *, is_first: bool) -> bool:
+def _has_successor(netfilter: socket.socket, connection: Connection) -> bool:
     client, virtual = (connection.client, connection.client_port), (connection.virtual, connection.virtual_port)
     try:
         flow = _flow_between(netfilter, client, virtual)
@@ -141,25 +144,23 @@ def _has_successor(netfilter: socket.socket, connection: Connection, *, is_first
         return False
     if flow is None or flow.client != client:  # the entry of an earlier knock has the other direction
         return False
-    if is_first and flow.server == (connection.destination, connection.destination_port):
-        return (
-            False  # before Linux 5.9, IPVS keeps the cut connection until a packet meets it, such as the answer to this knock
-        )
+    if flow.server == (connection.destination, connection.destination_port) and kernel_version() < _FORGETS_AT_ONCE:
+        return False
     return flow.server != virtual
 
 
-def _without_successors(connections: Iterable[Connection], *, is_first: bool) -> Iterator[Connection]:
+def _without_successors(connections: Iterable[Connection]) -> Iterator[Connection]:
     """Each one is looked up just before its knock, because a long round gives the clients time to connect again."""
     left = iter(connections)
     with suppress(OSError), open_netfilter(None) as netfilter:
-        yield from (connection for connection in left if not _has_successor(netfilter, connection, is_first=is_first))
+        yield from (connection for connection in left if not _has_successor(netfilter, connection))
     yield from left  # a client can be reset without conntrack
 
 
-def knock_at_clients(connections: Iterable[Connection], *, is_first: bool = False) -> Knocks:
-    """It does not wait for answers. ``is_first`` says that the connections have only just been cut."""
+def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
+    """It does not wait for answers."""
     knocks, is_local = Knocks(), cache(is_assigned)
-    for connection in _without_successors(connections, is_first=is_first):
+    for connection in _without_successors(connections):
         virtual, client = (connection.virtual, connection.virtual_port), (connection.client, connection.client_port)
         try:
             with socket.socket(address_family(connection.virtual)) as sock:

@@ -21,7 +21,7 @@ CUT = Connection("TCP", "10.0.0.9", 4711, "11.0.0.1", 80, "10.0.0.5", 8080, "EST
 @pytest.fixture(autouse=True)
 def _every_knock_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:
     for end in "clients", "servers":
-        monkeypatch.setattr(resets, f"knock_at_{end}", lambda _, **__: Knocks())
+        monkeypatch.setattr(resets, f"knock_at_{end}", lambda _: Knocks())
 
 
 async def told_of(connections: list[Connection]) -> list[str]:
@@ -42,7 +42,7 @@ async def test_only_a_connection_that_every_round_has_missed_is_reported(
     monkeypatch: pytest.MonkeyPatch, errors: list[str], reported: list[str]
 ) -> None:
     left = list(errors)
-    monkeypatch.setattr(resets, "knock_at_clients", lambda _, **__: Knocks({CUT: error} if (error := left.pop(0)) else {}))
+    monkeypatch.setattr(resets, "knock_at_clients", lambda _: Knocks({CUT: error} if (error := left.pop(0)) else {}))
     assert [text.rpartition(": ")[2] for text in await told_of([CUT])] == reported
     assert not left
 
@@ -52,7 +52,7 @@ async def test_rounds_go_on_while_they_bring_answers_and_the_rest_is_counted_by_
     cut = [replace(CUT, client_port=port) for port in range(10)]
     causes = dict(zip(cut, ["no route", "silent", "silent", *["later"] * 7], strict=True))
 
-    def knock(_connections: Sequence[Connection], **_: bool) -> Knocks:
+    def knock(_connections: Sequence[Connection]) -> Knocks:
         if "later" in causes.values():
             causes.popitem()
         return Knocks(dict(causes))
@@ -67,7 +67,7 @@ async def test_rounds_go_on_while_they_bring_answers_and_the_rest_is_counted_by_
 async def test_a_first_round_does_not_wait_for_the_rounds_of_earlier_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     times: list[float] = []
 
-    def knock(_connections: Sequence[Connection], **_: bool) -> Knocks:
+    def knock(_connections: Sequence[Connection]) -> Knocks:
         times.append(trio.current_time())
         return Knocks()
 
@@ -85,7 +85,7 @@ async def test_a_first_round_does_not_wait_for_the_rounds_of_earlier_connections
 async def test_a_client_that_has_got_its_reset_is_left_out_of_the_second_round(monkeypatch):
     other, rounds = replace(CUT, client_port=4712), []
 
-    def knock(connections, **_):
+    def knock(connections):
         rounds.append(list(connections))
         knocks = Knocks()
         knocks.reset.add(CUT)
@@ -122,7 +122,7 @@ async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way() 
 async def test_a_connection_that_was_opening_is_reset_only_in_the_last_round(monkeypatch):
     opening, knocked = replace(CUT, client_port=4712, state="SYN_RECV"), []
     for end in "clients", "servers":
-        monkeypatch.setattr(resets, f"knock_at_{end}", lambda some, end=end, **_: knocked.append((end, len(some))) or Knocks())
+        monkeypatch.setattr(resets, f"knock_at_{end}", lambda some, end=end: knocked.append((end, len(some))) or Knocks())
     sender = resets.Resets(pytest.fail)
     async with running(sender.run):
         sender.note([CUT, opening], is_complete=True)

@@ -194,3 +194,22 @@ def test_a_knock_that_stalls_opens_no_connection(stack, monkeypatch):
     server.listener.setblocking(False)
     with pytest.raises(BlockingIOError):
         server.listener.accept()
+
+
+@pytest.mark.parametrize(
+    ("kernel", "former_port", "is_knocked"), [((5, 9), PORT, False), ((5, 8), PORT + 1, False), ((5, 8), PORT, True)]
+)
+def test_a_translated_connection_gets_a_knock_only_if_it_may_be_the_cut_one(
+    stack, monkeypatch, kernel, former_port, is_knocked
+):
+    monkeypatch.setattr("pyminuteman.host.connections.knocks.kernel_version", lambda: kernel)
+    Server(stack)
+    nft(
+        RULES
+        + f"add chain inet test vip {{ type nat hook output priority -100; tcp dport 80 redirect to {PORT}; }}\n"
+        + "add rule inet test filter tcp dport 20000 tcp flags & (syn | ack) == syn counter"
+    )
+    stack.enter_context(socket.create_connection((HERE, 80), source_address=(HERE, 20_000)))
+    missed(knock_at_clients([Connection("TCP", HERE, 20_000, HERE, 80, HERE, former_port, "", 0)]))
+    rules = subprocess.check_output([tool("nft", "nftables"), "list", "chain", "inet", "test", "filter"], text=True)
+    assert ("packets 0" not in rules) == is_knocked
