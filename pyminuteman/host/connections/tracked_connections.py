@@ -6,8 +6,6 @@ of routed and tunnelled connections do not name it.
 
 from __future__ import annotations
 
-import os
-import re
 from contextlib import suppress
 from functools import partial
 from time import monotonic  # noqa: TID251 - this is a driver
@@ -18,7 +16,7 @@ from pyminuteman.host.kernel_calls import netlink, nfnetlink
 from pyminuteman.host.kernel_calls.conntrack import open_netfilter
 from pyminuteman.host.kernel_calls.nfnetlink import Ends, TCPState
 from pyminuteman.host.netns.namespaces import in_namespace
-from pyminuteman.host.sysctls import read_sysctl
+from pyminuteman.host.sysctls import kernel_version, read_sysctl
 from pyminuteman.ipvs import ForwardingMethod, IPVSError, NetlinkBackend, Protocol
 from pyminuteman.ipvs.connections import HANDSHAKE_SECONDS, Connection
 from pyminuteman.ipvs.searching.tracked import IsEnough, RowKey, Rows, Tracked
@@ -66,8 +64,7 @@ def _track(rows: Rows, found: dict[RowKey, Tracked], is_enough: IsEnough | None)
 
 def _list(family: int, wanted: dict[Ends, RowKey], found: dict[RowKey, Tracked], is_enough: IsEnough | None) -> None:
     deadline = monotonic() + _SECONDS_MAX
-    version = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
-    request = nfnetlink.list_connections(family, wanted, by_server=version >= _FILTERS_REPLIES_SINCE)
+    request = nfnetlink.list_connections(family, wanted, by_server=kernel_version() >= _FILTERS_REPLIES_SINCE)
     ends_of = nfnetlink.ENDS[family].unpack_from
     timeouts = {state: _timeout(state) for state in _HANDSHAKES}
     with open_netfilter(None) as netfilter:
