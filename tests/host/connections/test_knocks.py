@@ -213,3 +213,20 @@ def test_a_translated_connection_gets_a_knock_only_if_it_may_be_the_cut_one(
     missed(knock_at_clients([Connection("TCP", HERE, 20_000, HERE, 80, HERE, former_port, "", 0)]))
     rules = subprocess.check_output([tool("nft", "nftables"), "list", "chain", "inet", "test", "filter"], text=True)
     assert ("packets 0" not in rules) == is_knocked
+
+
+@pytest.mark.parametrize("entry", ["of a lost knock", "of a routed connection"])
+def test_an_entry_that_is_not_translated_keeps_no_client_from_its_reset(stack, entry):
+    server = Server(stack)
+    if entry == "of a routed connection":
+        nft(RULES)
+    client, session = server.connect(20_000)
+    session.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+    session.close()
+    connection = Connection("TCP", HERE, 20_000, *server.place, *server.place, "", 0)
+    if entry == "of a lost knock":
+        nft(RULES + "add rule inet test filter tcp dport 20000 drop")
+        assert missed(knock_at_clients([connection])) == {connection: UNANSWERED}
+        nft("flush chain inet test filter")
+    missed(knock_at_clients([connection]))
+    assert not is_open(client)
