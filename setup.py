@@ -1,4 +1,4 @@
-"""The C modules, the abi3 tag, what lies beside the package, and what is made of the checkout.
+"""The C modules, the abi3 tag, and what lies beside the package.
 
 Everything else is in pyproject.toml.
 """
@@ -8,7 +8,6 @@ from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
-from setuptools.command.build_py import build_py
 from setuptools.errors import CCompilerError
 
 sys.path.append("tools")
@@ -25,21 +24,6 @@ shipped |= {
     for path in sorted(Path("contrib").rglob("*"))
     if path.is_file()
 }
-# Of pyminuteman.testing, what docs/reference/library.md names and what that imports.
-# The rest is for the tests of this repository.
-TESTING = {
-    "__init__", "fake_kernel", "guest", "guest_init", "guest_processes", "kernel_guest", "network_namespace", "processes",
-    "pytest_kernel", "pytest_kernel_conversation", "pytest_kernel_inner", "qemu_guest", "qemu_kernel", "uml_registers",
-}  # fmt: skip
-
-
-class BuildPy(build_py):
-    """Leaves out the others."""
-
-    def find_package_modules(self, package: str, package_dir: str) -> list[tuple[str, str, str]]:
-        """Package, name and path of each."""
-        found = super().find_package_modules(package, package_dir)
-        return [module for module in found if package != "pyminuteman.testing" or module[1] in TESTING]
 
 
 class BuildExt(build_ext):
@@ -65,6 +49,6 @@ setup(
     project_urls=project_links(),
     cffi_modules=[f"csrc/modules.py:{package}" for package in ("ipvs", "membership", "health")],
     data_files=[(directory, [path]) for path, directory in shipped.items()],
-    cmdclass={"build_py": BuildPy, "build_ext": BuildExt},
+    cmdclass={"build_ext": BuildExt},
     options={"bdist_wheel": {"py_limited_api": "cp314"}},
 )

@@ -13,8 +13,8 @@ from pyminuteman import Destination, IPVSTable, Scope, Service
 from pyminuteman.host.sysctls import read_sysctl, write_sysctl
 from pyminuteman.ipvs import Timeouts
 from pyminuteman.ipvs.statistics import count_entries
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_lines
 
 _ADDRESS, _SINK = "192.0.2.1", "192.0.2.2"
 _PORTS = range(1, 51)

@@ -14,7 +14,7 @@ from benchmarks.scale.backends import BALANCER
 from benchmarks.scale.peers import added_by_keepalived, start_haproxy, start_keepalived
 from benchmarks.scale.plan import VIPS
 from benchmarks.scale.usage import resident_mb
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.owned_namespaces import run_lines
 
 START_SECONDS = 30
 """A peer that needs longer is not waited for, so that the run ends in time."""

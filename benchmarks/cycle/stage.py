@@ -21,7 +21,7 @@ from benchmarks.scale.backends import BALANCER, serving
 from benchmarks.scale.plan import BACKENDS, OPEN_PORT, POLICY, Backend, Table, table_of
 from benchmarks.scale.usage import connection_attempts
 from pyminuteman.ipvs import Snapshot
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 
 _IDLE_SECONDS = 0.5
 """Longer than a node rests between two long passes, and than a changed file waits for related edits."""

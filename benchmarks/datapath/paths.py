@@ -13,9 +13,9 @@ from pathlib import Path
 from benchmarks.datapath.peers import PEERS
 from benchmarks.datapath.plan import LANES, PORTS, SERVER_PORT, VIP, Lane, Load
 from benchmarks.hosts import VIP_PORT, configure, run_on, second_chance_filter, serving
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.guest_init import FILES
-from pyminuteman.testing.owned_namespaces import run_lines, thread_inside
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_lines, thread_inside
 
 _SERVERS = (0, 1)  # two, so that there is a backend for a second chance
 _CONTAINER, _GATEWAY = "172.17.0.2", "172.17.0.1"

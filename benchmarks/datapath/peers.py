@@ -8,7 +8,7 @@ from pathlib import Path
 
 from benchmarks.datapath.plan import SERVER_PORT, VIP
 from benchmarks.hosts import VIP_PORT, run_on
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 
 def set_up_ipvs(cluster: DaemonCluster, host: int, backends: Sequence[str]) -> None:

@@ -15,7 +15,7 @@ from benchmarks.failures.inside import play, set_up_host, wait_for_hosts
 from benchmarks.failures.layout import CALM_LANES, HOSTS
 from benchmarks.failures.stage import Stage
 from benchmarks.hosts import VIP_PORT, configure, run_on, scheduler_of, serving, vip_document
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 _DEFAULTS, _STRICT, _PLAIN = CALM_LANES.values()
 STRICT_SETTINGS = (

@@ -21,7 +21,7 @@ from benchmarks.failures.inside import start_clients, stop_clients, wait_for_hos
 from benchmarks.failures.layout import FLOATING_LANES, HOLDER, HOSTS, OBSERVER, PATIENCE_SECONDS, STANDBYS
 from benchmarks.failures.tally import holders, outage, survivors, tally
 from benchmarks.hosts import VIP_PORT, configure, run_on, serving, version_of, vip_document
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 _NODES = (HOLDER, *STANDBYS)
 _OURS = FLOATING_LANES["ours"]

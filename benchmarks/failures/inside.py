@@ -20,7 +20,7 @@ from benchmarks.failures.scenarios import SCENARIOS, Scenario
 from benchmarks.failures.stage import Stage
 from benchmarks.failures.tally import tally
 from benchmarks.hosts import VIP_PORT, configure, run_on, second_chance_filter, serving, version_of, vip_document
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 _WARM_UP_SECONDS = 3.0  # longer than the time between two checks, so that each backend has had one
 _RULES_SECONDS = 30.0  # all daemons start at once, on one processor

@@ -15,7 +15,7 @@ from benchmarks.failures.layout import BACKENDS, HOSTS, SECONDS_AFTER_JOINING, S
 from benchmarks.failures.stage import Stage
 from benchmarks.failures.tally import by_second
 from benchmarks.hosts import configure, run_on, scheduler_of, serving, version_of, vip_document
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 *_WARM, _NEWCOMER = BACKENDS
 _OURS = {name: lane for name, lane in SLOW_START_LANES.items() if name.startswith("wlc")}

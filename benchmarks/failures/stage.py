@@ -13,8 +13,8 @@ from typing import Any
 from benchmarks.failures import backend
 from benchmarks.failures.layout import LANES, VICTIM
 from benchmarks.hosts import run_on
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_command
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_command
 
 DATA_PORTS = f"{min(lane.backend_port for lane in LANES.values())}:{max(lane.backend_port for lane in LANES.values())}"
 _NOBODYS_MAC = "02:00:00:00:de:ad"  # the bridge does not flood, so it drops frames to this address

@@ -28,7 +28,7 @@ from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.host.interfaces.links import Links
 from pyminuteman.membership import Key
 from pyminuteman.membership.security.key_file import save_key_file
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 ROUNDS = 5
 """In which tasks come."""
@@ -52,7 +52,7 @@ class Bench:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minuteman-bench-", dir=MEMORY)))
         self.balancers = range(experiment.nodes + 1)
         """The nodes that have a whole daemon, and so a table."""
-        starter: tuple[str, ...] = (*RELAYED, "pyminuteman.testing.warm_starter")
+        starter: tuple[str, ...] = (*RELAYED, "tests.support.cluster.warm_starter")
         if experiment.form == "own_core":
             self.balancers = range(experiment.tester, experiment.tester + 1)
             starter = ("-m", "benchmarks.headline.light_hosts")
@@ -70,7 +70,7 @@ class Bench:
             with Links(self.cluster.netns(node)) as links:  # where daemons would make a dummy, which not every machine has
                 links.add(DEVICE, "bridge")
         # Health checks and probes are made here, so the tasks have to listen here too.
-        tasks = Program(stack, subprocess.Popen, "pyminuteman.testing.answerers")
+        tasks = Program(stack, subprocess.Popen, "tests.support.cluster.answerers")
         ports = [*experiment.ports, *range(EXTRA_PORT, EXTRA_PORT + experiment.changes)]
         for node in range(experiment.nodes):
             at = [[self.cluster.address(node), port] for port in ports]

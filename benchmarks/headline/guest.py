@@ -24,8 +24,8 @@ from benchmarks.headline import relay
 from benchmarks.headline.experiment import PORT, VIP, Experiment
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from pyminuteman.testing.owned_namespaces import run_lines, thread_inside
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.owned_namespaces import run_lines, thread_inside
 
 INTERFACE = "vec0"
 SIOCSIFFLAGS = 0x8914  # linux/sockios.h
@@ -107,7 +107,7 @@ def main(text: str) -> None:
         threading.Thread(target=relay.serve_connections, args=(by_address,), daemon=True).start()
         for port in (relay.PORT, relay.CONNTRACK_PORT):
             threading.Thread(target=relay.serve, args=(by_address, port), daemon=True).start()
-        backends = Program(stack, subprocess.Popen, "pyminuteman.testing.answerers")
+        backends = Program(stack, subprocess.Popen, "tests.support.cluster.answerers")
         for node in range(experiment.nodes):
             at = [[addresses[node], port] for port in experiment.ports]
             backends.tell(json.dumps({"listen": f"n{node}", "netns": paths[node], "at": at}))

@@ -16,9 +16,9 @@ from benchmarks.headline import relay
 from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.ipvs import KernelError, NetlinkBackend, Snapshot
 from pyminuteman.membership import take_realtime_priority
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.kernel_guest import Guest
-from pyminuteman.testing.owned_namespaces import run_lines, thread_inside
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.owned_namespaces import run_lines, thread_inside
 
 TAP = "guest"
 SECONDS = 600.0

@@ -18,9 +18,9 @@ from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import WRITTEN, encode
 from pyminuteman.kv import open_store
 from pyminuteman.node.parts.composition import membership_of, reader_of
-from pyminuteman.testing import warm_starter
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP
+from tests.support.cluster import warm_starter
 
 
 def claim(vip: VIP, source: str, address: str) -> Claim:

@@ -27,9 +27,9 @@ from benchmarks.headline.figures import of_requests, shown  # noqa: E402
 from benchmarks.machine import load, machine  # noqa: E402
 from benchmarks.membership.progress import Progress  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
-from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 from pyminuteman.testing.kernel_guest import available  # noqa: E402
 from pyminuteman.testing.network_namespace import fresh_network_namespace  # noqa: E402
+from tests.support.cluster.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 
 RESULTS = HERE / "results"
 SIZES = (10, 20, 40)

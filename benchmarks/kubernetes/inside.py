@@ -24,7 +24,7 @@ from typing import Any
 from benchmarks.poller import Poller
 from benchmarks.sources.inside import destinations, system_call_us
 from pyminuteman.ipvs import IPVSTable, Scope
-from pyminuteman.testing.kubernetes_server import ADMIN, KubernetesServer, programs
+from tests.support.servers.kubernetes_server import ADMIN, KubernetesServer, programs
 
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE = 1800.0

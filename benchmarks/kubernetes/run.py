@@ -26,7 +26,7 @@ from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
 from pyminuteman.testing.guest import MODULES  # noqa: E402
 from pyminuteman.testing.kernel_guest import Guest, GuestUnavailableError  # noqa: E402
-from pyminuteman.testing.kubernetes_server import programs, why_no_kubernetes  # noqa: E402
+from tests.support.servers.kubernetes_server import programs, why_no_kubernetes  # noqa: E402
 
 RESULTS = HERE / "results"
 KUBE_PROXYS = ("nf_conntrack_netlink", "ip_set", "ip_set_hash_ip", "ip_set_hash_ipport", "ip_set_hash_ipportip")

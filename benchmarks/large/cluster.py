@@ -18,9 +18,9 @@ from benchmarks.large.store import Store
 from benchmarks.large.waiting import NoEffect, wait_until
 from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import WRITTEN, changes, encode
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 
 _SPARE_PORTS = 10
 """For the backends that a host gains during a run."""

@@ -19,8 +19,8 @@ from benchmarks.processor_time import used_seconds
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.host.announcing.announcements import DEVICE
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.owned_namespaces import run_lines
 
 ID = NodeId((1).to_bytes(NodeId.SIZE))
 """The nodes with the lowest ids publish the claims of absent nodes, so they have the most work."""

@@ -12,8 +12,8 @@ from functools import partial
 from benchmarks.headline.relay import SO_RCVBUFFORCE
 from benchmarks.large.shapes import PLAYED_NETWORK, REAL, played_address
 from pyminuteman.addresses import GOSSIP_PORT
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.owned_namespaces import run_lines
 
 _PLAYED = 1
 _BACKLOG = 4096

@@ -23,10 +23,10 @@ from benchmarks.large.shapes import DEFAULT_SHAPES, SHAPES  # noqa: E402
 from benchmarks.machine import load, machine  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
-from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 from pyminuteman.testing.kernel_guest import available  # noqa: E402
 from pyminuteman.testing.network_namespace import fresh_network_namespace  # noqa: E402
 from pyminuteman.testing.processes import search_path  # noqa: E402
+from tests.support.cluster.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 
 
 def arguments() -> argparse.Namespace:

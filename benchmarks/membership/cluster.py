@@ -16,7 +16,7 @@ from typing import Self, TextIO
 from benchmarks.membership.collector import Collector, Run
 from benchmarks.membership.peers import CONTACT, Node, Peer, name_of
 from benchmarks.membership.views import Alarm, Pair, Views, alarms
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 
 _POLL_SECONDS = 0.1  # no figure depends on it, and each look takes processor time from the nodes
 _REST_POLL_SECONDS = 0.5  # so seldom that a cluster at rest is at rest

@@ -14,7 +14,7 @@ from benchmarks.membership.peers import CONTACT
 from benchmarks.membership.progress import Progress
 from benchmarks.membership.records import Record, alarm_records, of_kind, rounded
 from benchmarks.membership.views import Belief
-from pyminuteman.testing.cluster_namespaces import LinkCounters
+from tests.support.cluster.cluster_namespaces import LinkCounters
 
 _COLD_START_SECONDS = 60.0
 _QUIET_SECONDS = 3.0  # after the views are complete, before the rest is measured

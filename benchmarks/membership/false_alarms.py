@@ -18,7 +18,7 @@ from benchmarks.membership.peers import CONTACT, name_of
 from benchmarks.membership.progress import Progress
 from benchmarks.membership.records import Record, alarm_records, of_kind, rounded
 from benchmarks.membership.views import Alarm, Belief
-from pyminuteman.testing.standstill import SECONDS as STANDSTILL
+from tests.support.cluster.standstill import SECONDS as STANDSTILL
 
 KILL_PERIOD_SECONDS = 6.0
 _REVIVE_AFTER_SECONDS = 3.0

@@ -18,6 +18,7 @@ from typing import ClassVar, Protocol
 
 from benchmarks.membership.views import Belief
 from pyminuteman import __version__
+from tests.support.cluster import standstill
 
 _PACKAGE = Path(__file__).resolve().parents[2] / "pyminuteman"
 
@@ -174,7 +175,7 @@ class Minuteman:
     settling_seconds = 1.0
 
     PORT = 61420
-    SCRIPT = ("-m", "pyminuteman.testing.standstill")
+    SCRIPT = ("-P", standstill.__file__)  # by its path, so that the copy of the package comes first
 
     def __init__(self) -> None:
         self.title = f"pyminuteman {__version__}, defaults"

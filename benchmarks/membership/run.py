@@ -29,7 +29,7 @@ from benchmarks.membership.progress import Progress  # noqa: E402
 from benchmarks.membership.schedule import DEFAULT, LONG, PARTS, QUICK, SIZE, Effort, expected_lines, measure_block  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, ClusterUnavailableError  # noqa: E402
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces, ClusterUnavailableError  # noqa: E402
 
 RESULTS = HERE / "results"
 

@@ -16,8 +16,8 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.ipvs import NetlinkBackend, ServiceKey, Snapshot
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.owned_namespaces import run_lines
 
 STATUS_SECONDS = 5.0
 # Both need IPVS in the daemon's own kernel. Without it the daemon would keep trying, and its status would never be good.

@@ -12,7 +12,7 @@ import sys
 import threading
 
 from benchmarks.headline import relay
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.owned_namespaces import run_lines
 
 
 def main(text: str) -> None:

@@ -15,7 +15,7 @@ from benchmarks.scale.peers import HAPROXY_OUT, KEEPALIVED_OUT, Peer, start_hapr
 from benchmarks.scale.plan import POLICY, Backend, Case
 from benchmarks.scale.usage import resident_mb, usage
 from benchmarks.scale.web import start_web_server
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 
 SETTLE_SECONDS = 30.0
 """A balancer that has not settled by then is measured as it is."""

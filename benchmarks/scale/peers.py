@@ -12,7 +12,7 @@ from benchmarks.hosts import VIP_PORT
 from benchmarks.scale.backends import BALANCER
 from benchmarks.scale.plan import POLICY, WEB_NAME, WEB_PATH, Backend, Case, Table, WebCheck
 from benchmarks.scale.web import CERTIFICATE
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 
 HAPROXY_OUT = re.compile(r"Server \S+/([\d.]+)_(\d+) is DOWN")
 KEEPALIVED_OUT = re.compile(r"Disabling service \[([\d.]+)\]:tcp:(\d+) ")

@@ -27,10 +27,10 @@ from benchmarks.scale.measure import NOTICE_SECONDS, measure  # noqa: E402
 from benchmarks.scale.plan import LANES, POLICY, STATES, Case, all_cases  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
-from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 from pyminuteman.testing.kernel_guest import available  # noqa: E402
 from pyminuteman.testing.network_namespace import fresh_network_namespace  # noqa: E402
 from pyminuteman.testing.processes import search_path  # noqa: E402
+from tests.support.cluster.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 
 RUN_SECONDS = 710.0
 """Twelve minutes, less the time to start and to tidy up."""

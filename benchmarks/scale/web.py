@@ -11,7 +11,7 @@ from pathlib import Path
 
 from benchmarks.scale.backends import SERVER, add_routes
 from benchmarks.scale.plan import OPEN_PORT, VICTIM_PORTS, WEB_NAME, WebCheck
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 
 CERTIFICATE = "server.pem"
 _START_SECONDS = 20

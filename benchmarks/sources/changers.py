@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Protocol, Self
 
 from benchmarks.sources.documents import compact, toml_text, vip_document
-from pyminuteman.testing.etcd_server import EtcdCluster
 from tests.support.nomad import real as nomad
+from tests.support.servers.etcd_server import EtcdCluster
 
 
 class Changer(Protocol):

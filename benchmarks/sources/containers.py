@@ -30,9 +30,9 @@ from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage  # n
 from benchmarks.sources.spread import spread  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep, table, write_page  # noqa: E402
-from pyminuteman.testing.docker_engine import why_no_dockerd  # noqa: E402
 from pyminuteman.testing.guest import MODULES  # noqa: E402
 from pyminuteman.testing.kernel_guest import Guest  # noqa: E402
+from tests.support.servers.docker_engine import why_no_dockerd  # noqa: E402
 
 NODES: Final = 5
 RESULTS: Final = HERE / "results" / "containers.json"

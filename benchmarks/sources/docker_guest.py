@@ -27,7 +27,7 @@ from benchmarks.headline import relay
 from benchmarks.headline.experiment import PORT, VIP
 from benchmarks.headline.guest import INTERFACE, set_up_tester
 from pyminuteman.host.netns.namespaces import enter, in_namespace
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.owned_namespaces import run_lines
 
 HALVES: Final = b"GET / HTTP/1.0\r\n", b"\r\n"
 PATIENCE_SECONDS: Final = 20.0

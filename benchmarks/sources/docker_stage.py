@@ -18,8 +18,8 @@ from benchmarks.headline.experiment import PORT, VIP
 from benchmarks.headline.kernels import Kernels, booted
 from pyminuteman.host.announcing.announcements import DEVICE
 from pyminuteman.host.interfaces.links import Links
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.docker_engine import Dockerd, open_dockerd
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.servers.docker_engine import Dockerd, open_dockerd
 
 LABELS: Final = {"minuteman.vip": f"tcp://{VIP}:{PORT}", "minuteman.scheduler": "wlc"}
 _SECONDS: Final = 120.0
@@ -91,7 +91,7 @@ def open_stage(size: int = 5, engines: int = 1, settings: Mapping[str, str] | No
     """
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minuteman-", dir=MEMORY)))
-        starter = (*RELAYED, "pyminuteman.testing.warm_starter")
+        starter = (*RELAYED, "tests.support.cluster.warm_starter")
         logging_syncs = {"log.level": "debug", **(settings or {})}
         cluster = stack.enter_context(DaemonCluster(size, directory, settings=logging_syncs, starter=starter))
         running = [stack.enter_context(open_dockerd(cluster.netns(node))) for node in range(engines)]

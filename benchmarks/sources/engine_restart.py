@@ -25,8 +25,8 @@ from unittest.mock import patch
 from benchmarks.sources.docker_guest import Load
 from benchmarks.sources.docker_stage import LABELS, have_read
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.docker_engine import Dockerd, open_dockerd
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.servers.docker_engine import Dockerd, open_dockerd
 
 RATE: Final = 40
 """Requests a second."""

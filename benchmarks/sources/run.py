@@ -24,9 +24,9 @@ from benchmarks.membership.progress import Progress  # noqa: E402
 from benchmarks.sources import deciding, parsing, report, watching  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import keep  # noqa: E402
-from pyminuteman.testing.etcd_server import why_no_etcd  # noqa: E402
 from pyminuteman.testing.kernel_guest import GuestUnavailableError  # noqa: E402
 from tests.support.nomad import real as nomad  # noqa: E402
+from tests.support.servers.etcd_server import why_no_etcd  # noqa: E402
 
 RESULTS = HERE / "results"
 QUICK_INPUTS = ("mesos-agent", "marathon", "json", "toml", "rules")

@@ -35,7 +35,7 @@ from pyminuteman.kv.etcd import EtcdStore, open_etcd_store  # noqa: E402
 from pyminuteman.kv.etcd.index import StoreKeys  # noqa: E402
 from pyminuteman.kv.store import Store  # noqa: E402
 from pyminuteman.membership import Membership, MembershipConfig, open_membership  # noqa: E402
-from pyminuteman.testing.etcd_server import EtcdCluster, why_no_etcd  # noqa: E402
+from tests.support.servers.etcd_server import EtcdCluster, why_no_etcd  # noqa: E402
 
 _PREFIX = "/minuteman/store/"
 _A_TRANSACTION = 120

@@ -20,7 +20,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.kv.gossip.owner_liveness import Presence
 from pyminuteman.kv.gossip.owners import OwnerTable
 from pyminuteman.testing.simulation.layered import Layered
-from pyminuteman.testing.simulation.stores import StoreCore
+from tests.simulation.worlds.stores import StoreCore
 
 
 class _Owners(dict[NodeId, Any]):

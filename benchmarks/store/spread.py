@@ -34,11 +34,11 @@ from pyminuteman.testing.simulation.faults import Faults  # noqa: E402
 from pyminuteman.testing.simulation.process import Parcel, Process  # noqa: E402
 from pyminuteman.testing.simulation.sealed_wire import SealedWire  # noqa: E402
 from pyminuteman.testing.simulation.seeds import seeded  # noqa: E402
-from pyminuteman.testing.simulation.stores import StoreCore, StoreCores  # noqa: E402
 from pyminuteman.testing.simulation.story import Story  # noqa: E402
 from pyminuteman.testing.simulation.warm_start import start_warm  # noqa: E402
 from pyminuteman.testing.simulation.wire import FRAME_BYTES  # noqa: E402
 from pyminuteman.testing.simulation.world import Simulation  # noqa: E402
+from tests.simulation.worlds.stores import StoreCore, StoreCores  # noqa: E402
 
 LINK_SECONDS = 0.005
 """What each datagram takes, one way."""

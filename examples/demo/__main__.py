@@ -7,6 +7,8 @@ from pathlib import Path
 
 # Run as `python examples/demo`, or as `python -m examples.demo`: either way the package is called `demo`.
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+# The demo shares its cluster of daemons with the tests.
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from demo.launcher import main
 

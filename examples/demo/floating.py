@@ -11,8 +11,8 @@ from typing import Final
 
 from demo.tasks import PORT, Tasks
 from pyminuteman.host.floating.leases import read_addresses
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_command
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_command
 
 ADDRESS: Final = "10.61.1.1"
 VIP: Final = (ADDRESS, 80)

@@ -22,10 +22,10 @@ from demo.stage import CLIENT, HOLDER, NAMES, SIZE, TICK_SECONDS, ClaimFailed, S
 from demo.tasks import Containers, Tasks
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.errors import MinutemanError
-from pyminuteman.testing.cluster_namespaces import ClusterUnavailableError
-from pyminuteman.testing.daemon_cluster import DaemonCluster, DaemonEndedError
-from pyminuteman.testing.docker_engine import DockerError, open_dockerd, why_no_dockerd
 from pyminuteman.testing.processes import die_with_parent
+from tests.support.cluster.cluster_namespaces import ClusterUnavailableError
+from tests.support.cluster.daemon_cluster import DaemonCluster, DaemonEndedError
+from tests.support.servers.docker_engine import DockerError, open_dockerd, why_no_dockerd
 
 _UP_SECONDS: Final = 300.0
 _CONTAINERS: Final = SIZE - 1

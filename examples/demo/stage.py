@@ -17,7 +17,7 @@ from demo.record import Record, Request, percentile, shares
 from demo.tasks import PORT, Containers, Tasks
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.ipvs import IPVSTable
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 SIZE: Final = 5
 NAMES: Final = tuple(f"n{node}" for node in range(SIZE))

@@ -1,4 +1,4 @@
-"""The tasks that answer: a process each, with a socket in its node's namespace (:mod:`pyminuteman.testing.answerers`).
+"""The tasks that answer: a process each, with a socket in its node's namespace (:mod:`tests.support.cluster.answerers`).
 
 Those of one node are containers, where there is a Docker for it.
 """
@@ -12,7 +12,8 @@ from types import TracebackType
 from typing import IO, Any, Final, Self, cast
 
 from demo.load import VIP
-from pyminuteman.testing.docker_engine import Dockerd
+from tests.support.cluster import CHECKOUT
+from tests.support.servers.docker_engine import Dockerd
 
 PORT: Final = 8000
 LABELS: Final = {"minuteman.vip": f"tcp://{VIP[0]}:{VIP[1]}", "minuteman.scheduler": "wrr"}
@@ -64,8 +65,8 @@ class Tasks:
         if self.containers and self.containers.name == name:
             self.containers.start()
             return
-        command = [sys.executable, "-m", "pyminuteman.testing.answerers"]
-        self._processes[name] = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        command = [sys.executable, "-m", "tests.support.cluster.answerers"]
+        self._processes[name] = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=CHECKOUT)
         self._ask(name, listen=name, netns=netns, at=[[address, PORT]])
 
     def kill(self, name: str) -> None:

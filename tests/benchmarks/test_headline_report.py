@@ -20,9 +20,9 @@ from benchmarks.headline.kernels import Casualties  # noqa: E402
 from benchmarks.headline.run import arguments, without_most_requests  # noqa: E402
 from pyminuteman._system.capabilities import in_own_thread  # noqa: E402
 from pyminuteman.ipvs import Destination, Service, Snapshot  # noqa: E402
-from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 from pyminuteman.testing.network_namespace import fresh_network_namespace  # noqa: E402
 from pyminuteman.testing.pytest_kernel import require_guest  # noqa: E402
+from tests.support.cluster.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 from tests.support.tools import needs  # noqa: E402
 from tests.support.waiting import PATIENCE_SECONDS  # noqa: E402
 

@@ -13,7 +13,7 @@ import pytest
 
 from benchmarks.store import report, spread
 from benchmarks.store.workload import entries, key, value
-from pyminuteman.testing.simulation.stores import StoreCore
+from tests.simulation.worlds.stores import StoreCore
 
 KEPT = report.HERE / "results" / "store.json"
 

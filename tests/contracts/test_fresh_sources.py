@@ -29,7 +29,6 @@ from pyminuteman.sources.consul import audit
 from pyminuteman.sources.consul.source import ConsulSource
 from pyminuteman.sources.docker import listening
 from pyminuteman.sources.etcd import EtcdSource
-from pyminuteman.testing.http_double import Reply, Request
 from tests.contracts.registries import (
     HOST,
     REGISTRIES,
@@ -48,6 +47,7 @@ from tests.controller.virtual_cluster import open_cluster
 from tests.sources.unix_server import collecting, serving
 from tests.support.consul_server import real_consul
 from tests.support.etcd import needs_etcd, own_etcd, put
+from tests.support.servers.http_double import Reply, Request
 from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 

@@ -1,7 +1,7 @@
 """Asking a neighbour for its hardware address, on the real kernel."""
 
 from pyminuteman.controller.neighbours import doubt_neighbour
-from pyminuteman.testing.owned_namespaces import run_command
+from tests.support.cluster.owned_namespaces import run_command
 from tests.support.host_namespaces import own_namespace
 from tests.support.tools import tool
 

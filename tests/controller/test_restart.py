@@ -15,7 +15,7 @@ from pyminuteman.controller.controller import RESTARTING as KEY
 from pyminuteman.controller.restart import announce_exit, clear_restart
 from pyminuteman.kv import GossipStore, StoreUnavailable, open_store
 from pyminuteman.membership import Membership, MemberStatus, open_membership
-from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.waiting import until_async
 
 

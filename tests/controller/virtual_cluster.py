@@ -31,10 +31,10 @@ from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.membership import MembershipConfig, open_membership
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.push import PushSource
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from pyminuteman.vips.policy import Networks, Policy, Rule
 from pyminuteman.vips.table.desired import DesiredTable
 from tests.controller.kernel_rig import Rig
+from tests.support.memory_transport import MemoryNetwork
 
 POLICY = Policy(
     (Rule(vip_networks=Networks("11.0.0.0/8", "12.0.0.0/8", "198.19.0.0/16"), backend_networks=Networks("10.0.0.0/8")),)

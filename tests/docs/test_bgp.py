@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.sites.bgp import ADDRESSES, NODES, SIZE, BGPSite
 
 pytestmark = pytest.mark.kernel

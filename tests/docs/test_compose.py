@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.host.netns.namespaces import in_namespace
-from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.conftest import ROOT
 from tests.support.cgroups import cgroups
 from tests.support.documents import blocks, steps
 from tests.support.machines import Machines
 from tests.support.patience import PATIENT_DAEMONS
+from tests.support.servers.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.support.tools import missing, needs
 from tests.support.waiting import PATIENCE_SECONDS, until
 

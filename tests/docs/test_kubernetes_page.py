@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyminuteman.testing.kubernetes_server import READER
 from tests.conftest import ROOT
 from tests.support.documents import Step, typed
 from tests.support.kubernetes_clusters import DoubleCluster, block, endpoints, service
 from tests.support.machines import Machines
+from tests.support.servers.kubernetes_server import READER
 
 PAGE = ROOT / "docs/sources/kubernetes.md"
 POD = "ip address add 10.244.0.5/32 dev lo; echo 'from the pod' > /srv/metrics; systemctl start web"

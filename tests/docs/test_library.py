@@ -13,9 +13,9 @@ import pytest
 
 from pyminuteman.kv import open_store
 from pyminuteman.membership import Keyring, load_key_file, open_membership
-from pyminuteman.testing.owned_namespaces import run_lines
 from tests.conftest import ROOT
 from tests.support.balanced_host import Server
+from tests.support.cluster.owned_namespaces import run_lines
 
 PAGES = [ROOT / "docs/library.md", ROOT / "docs/table.md", ROOT / "docs/membership.md", ROOT / "docs/library-parts.md"]
 CONNECT = """

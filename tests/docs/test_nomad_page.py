@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.docker_engine import open_dockerd, why_no_dockerd
 from pyminuteman.vips.resolution import Reason
 from tests.support.cgroups import cgroups
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.nomad.real import agent_on, as_root, client_role, require_nomad, running, server_role, sleeping_job
 from tests.support.patience import PATIENT_DAEMONS
+from tests.support.servers.docker_engine import open_dockerd, why_no_dockerd
 from tests.support.tools import needs, tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 

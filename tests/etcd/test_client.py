@@ -28,9 +28,9 @@ from pyminuteman.etcd.errors import (
 )
 from pyminuteman.etcd.messages import Compare, Delete, Get, Put, prefix_end
 from pyminuteman.http_client import HttpOptions
-from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
 from tests.sources.support import SteadyClock, steady_clock
 from tests.support.etcd import QUICK, add_user, compact, delete, enable_users, eventually_does, needs_etcd, put, tls_files
+from tests.support.servers.etcd_server import EtcdCluster, EtcdMember
 from tests.support.waiting import PATIENCE_SECONDS
 
 __all__ = ["steady_clock"]

@@ -17,8 +17,8 @@ from pyminuteman.etcd import client as client_module
 from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.etcd.errors import EtcdError, EtcdTooLarge, EtcdUnavailable
 from pyminuteman.etcd.mirror import PrefixMirror
-from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
 from tests.support.etcd import QUICK, compact, delete, eventually_does, mirror_of, needs_etcd, put
+from tests.support.servers.etcd_server import EtcdCluster, EtcdMember
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 pytestmark = needs_etcd

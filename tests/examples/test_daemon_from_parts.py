@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from tests.conftest import ROOT
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 from tests.support.sites.embedded_nodes import SECONDS, Hosts, ask
 
 PROGRAM = ROOT / "examples/daemon_from_parts.py"

@@ -20,14 +20,14 @@ import dns.rcode
 import pytest
 
 from benchmarks.sources.engine_restart import restart, two_hosts
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.conftest import ROOT
 from tests.examples.docker_story import HOSTS, RESOLVER, tell
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.containment import require_own_modules
 from tests.support.machines import Machines
 from tests.support.packet_filters import host_with
+from tests.support.servers.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.support.systemd import Systemd
 from tests.support.tools import needs, tool
 from tests.support.waiting import PATIENCE_SECONDS

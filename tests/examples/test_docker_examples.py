@@ -17,8 +17,8 @@ from functools import partial
 
 from demo.tasks import PORT, Containers
 
-from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.support.documents import typed
+from tests.support.servers.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.support.tools import needs, tool
 from tests.support.waiting import until
 

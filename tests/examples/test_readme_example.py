@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 from tests.support.sites.embedded_nodes import Hosts
 
 ROOT = pathlib.Path(__file__).parents[2]

@@ -14,12 +14,12 @@ from pyminuteman.health.running.attempts import attempt
 from pyminuteman.health.targets import target_of
 from pyminuteman.ipvs import Protocol
 from pyminuteman.sources.document import read_document
-from pyminuteman.testing.etcd_server import EtcdCluster
 from pyminuteman.vips.check_document import plain_check, read_check
 from pyminuteman.vips.check_files import require_files
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 from pyminuteman.vips.model import Backend
 from tests.support.etcd import tls_files
+from tests.support.servers.etcd_server import EtcdCluster
 from tests.support.waiting import PATIENCE_SECONDS
 from tests.support.web_server import Answer, web_server
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.host.hairpin import lacks_docker_proxy
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.owned_namespaces import run_lines
 
 pytestmark = pytest.mark.kernel
 

@@ -16,8 +16,8 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.conftest import ROOT
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
 from tests.support.sites.three_daemons import minuteman
 from tests.support.tools import tool

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.kernel import ip, ipvsadm
 from tests.support.listeners import end_listener
 from tests.support.tools import tool
@@ -101,7 +101,7 @@ def serving(cluster: DaemonCluster, host: int) -> Iterator[None]:
 
 @pytest.fixture
 def cluster(tmp_path: Path, etc: Path) -> Iterator[DaemonCluster]:
-    starter = ["-c", EXEC, *python_with(etc, "-m", "pyminuteman.testing.warm_starter")]
+    starter = ["-c", EXEC, *python_with(etc, "-m", "tests.support.cluster.warm_starter")]
     with DaemonCluster(len(HOSTS), tmp_path, starter=starter) as made, serving(made, OLD), serving(made, NEW):
         yield made
         for node in (OWNER, CLIENT):

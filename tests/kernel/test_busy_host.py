@@ -9,7 +9,6 @@ import pytest
 from benchmarks.busy_host import busy
 from pyminuteman.doctor.limits import check_buckets
 from pyminuteman.host.findings import Severity
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, LONG_HOLD, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
 from tests.support.busy_host import (
     BOTH,
@@ -26,12 +25,13 @@ from tests.support.busy_host import (
     server_of,
     two_backends,
 )
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.containment import require_own_modules
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
-STARTER = ("-c", f"{LONG_HOLD}; from pyminuteman.testing import warm_starter; warm_starter.main()")
+STARTER = ("-c", f"{LONG_HOLD}; from tests.support.cluster import warm_starter; warm_starter.main()")
 
 
 @pytest.fixture(scope="module")

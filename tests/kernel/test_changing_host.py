@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.owned_namespaces import run_lines
 from tests.support.sites.embedded_nodes import Hosts
 
 pytestmark = pytest.mark.kernel

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from pyminuteman._system.local_addresses import address_towards
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 

@@ -17,7 +17,7 @@ import pytest
 
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.cli import exit_codes
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
 from tests.support.sites.three_daemons import SIZE, Backend, all_have_everybody, announced, document, get, key, minuteman, rows
 from tests.support.waiting import PATIENCE_SECONDS

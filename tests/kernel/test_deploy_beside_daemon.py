@@ -9,8 +9,8 @@ from functools import partial
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.conftest import ROOT
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.pages.deploys import check_three_releases, code_of_the_page, listening
 from tests.support.sites.embedded_nodes import SECONDS, SERVER, Hosts
 

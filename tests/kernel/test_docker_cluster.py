@@ -28,11 +28,11 @@ from benchmarks.sources.engine_restart import two_hosts
 from pyminuteman.host.filter.containers import remove_rules
 from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.host.sysctls import write_sysctl
-from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.conftest import ROOT
 from tests.support.containment import require_own_modules
 from tests.support.documents import typed
+from tests.support.servers.docker_engine import Dockerd, why_no_dockerd
 from tests.support.tools import needs
 from tests.support.waiting import until
 

@@ -21,9 +21,9 @@ from pyminuteman.ipvs import (
     Service,
     ServiceFlags,
 )
-from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.fake_kernel import SCHEDULERS
-from pyminuteman.testing.owned_namespaces import run_lines, thread_inside
+from tests.support.cluster import owned_namespaces
+from tests.support.cluster.owned_namespaces import run_lines, thread_inside
 from tests.support.kernel import ip
 from tests.support.vip_tables import as_vip
 from tests.support.waiting import PATIENCE_SECONDS, until

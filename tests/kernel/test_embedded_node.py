@@ -13,8 +13,8 @@ from collections import Counter
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.conftest import ROOT
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.sites.embedded_nodes import (
     SECONDS,
     SERVER,

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from pyminuteman.host.exported_routes import prune_exported, read_exported, write_exported
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 
 pytestmark = pytest.mark.kernel
 

@@ -22,8 +22,8 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.ipvs import IPVSTable, Scope
-from pyminuteman.testing import owned_namespaces
-from pyminuteman.testing.owned_namespaces import run_command, run_lines, thread_inside
+from tests.support.cluster import owned_namespaces
+from tests.support.cluster.owned_namespaces import run_command, run_lines, thread_inside
 from tests.support.kernel import ipvsadm
 from tests.support.listeners import end_listener
 from tests.support.tools import missing, tool

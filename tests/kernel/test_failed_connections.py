@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.sites.three_daemons import VIP, Backend, announced, document, everybody, rows
 from tests.support.waiting import PATIENCE_SECONDS, until
 

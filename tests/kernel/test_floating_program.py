@@ -17,8 +17,8 @@ import pytest
 
 from pyminuteman import VIP, Backend, open_node
 from pyminuteman.node.node import BlockingNode
-from pyminuteman.testing import owned_namespaces
-from pyminuteman.testing.owned_namespaces import run_command, run_lines, thread_inside
+from tests.support.cluster import owned_namespaces
+from tests.support.cluster.owned_namespaces import run_command, run_lines, thread_inside
 from tests.support.lan import DEVICE, Greeter, Observer, mac_of
 from tests.support.packet_filters import require_nftables
 from tests.support.patience import PATIENT_NODE

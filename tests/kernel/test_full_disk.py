@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 pytestmark = pytest.mark.kernel
 

@@ -19,8 +19,8 @@ import pytest
 from pyminuteman.host.filter import clamp
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service, ServiceKey
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, REFUSED, SIZE, VIPS, BalancedHost
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
 from tests.support.waiting import PATIENCE_SECONDS, until
 

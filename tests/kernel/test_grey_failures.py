@@ -20,9 +20,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.vips.resolution import Reason
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.packet_filters import with_iptables
 from tests.support.packets import icmp_error, udp
 from tests.support.sites.grey_backends import ROUND_ROBIN, Collector, Site

@@ -16,7 +16,7 @@ from itertools import product
 import pytest
 
 from pyminuteman.api.client_errors import DaemonUnreachable
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.forwarding import MASQUERADE, also_with_route
 from tests.support.twin_hosts import (
     BARE,

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.etcd_server import EtcdCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.consul_server import running_consul
 from tests.support.listeners import end_listener
 from tests.support.packet_filters import require_nftables
+from tests.support.servers.etcd_server import EtcdCluster
 from tests.support.sites.three_daemons import minuteman
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS

@@ -17,8 +17,8 @@ from pyminuteman.doctor.host_ports import check_host_ports
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.sysctls import read_sysctl, write_sysctl
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, LONG_HOLD, OUTSIDE, REFUSED, SECOND, SIZE, VIPS
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.host_with_ports import HostWithPorts, talk
 from tests.support.lan import place
 
@@ -34,7 +34,7 @@ def site(tmp_path_factory: pytest.TempPathFactory, packet_filter: str) -> Iterat
     # Without checks, nothing but the second chance can keep a client away from a bad backend.
     settings = {"health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16", "ipvs.drain_seconds": "1"}
     settings["host.drain_ports"] = "true"
-    starter = ("-c", f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()")
+    starter = ("-c", f"{LONG_HOLD}; from tests.support.cluster.warm_starter import main; main()")
     with (
         DaemonCluster(SIZE, tmp_path_factory.mktemp(packet_filter), settings=settings, ipv6=True, starter=starter) as cluster,
         contextlib.ExitStack() as stack,

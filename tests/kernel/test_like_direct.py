@@ -22,9 +22,9 @@ from random import Random
 
 import pytest
 
-from pyminuteman.testing import owned_namespaces
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_command, run_lines, thread_inside
+from tests.support.cluster import owned_namespaces
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_command, run_lines, thread_inside
 from tests.support.lan import Greeter, place
 from tests.support.listeners import end_listener
 from tests.support.waiting import PATIENCE_SECONDS, until

@@ -12,8 +12,8 @@ import pytest
 
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 

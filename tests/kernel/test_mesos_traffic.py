@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.mesos.real import real_cluster, require_mesos
 from tests.support.mesos.tasks import AGENTS, FIRST, HOSTS, MASTER, SECOND, Task
 from tests.support.waiting import until

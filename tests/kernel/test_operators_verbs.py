@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import Server
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.sites.three_daemons import announced
 from tests.support.tools import tool

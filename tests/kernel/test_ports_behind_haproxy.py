@@ -21,7 +21,7 @@ import pytest
 
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import IPVSTable, Scope
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -8,10 +8,10 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_lines
 from tests.conftest import ROOT
 from tests.support.balanced_host import Server
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_lines
 from tests.support.patience import PATIENT_DAEMONS
 
 pytestmark = [pytest.mark.kernel(timeout=300), pytest.mark.long]

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
 from tests.support.sites.three_daemons import SIZE, VIP, Backend, all_have_everybody, announced, get, key, rows
 from tests.support.waiting import until

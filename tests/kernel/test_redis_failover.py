@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 

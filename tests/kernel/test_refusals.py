@@ -12,8 +12,8 @@ from errno import ECONNREFUSED
 import pytest
 
 from pyminuteman.host.sysctls import write_sysctl
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SIZE, VIPS, BalancedHost
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.lan import place
 from tests.support.waiting import until
 

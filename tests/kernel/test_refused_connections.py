@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
 from tests.support.sites.three_daemons import Backend
 from tests.support.tools import tool

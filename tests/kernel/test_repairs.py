@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.host.kernel_calls.conntrack import find_flows
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FAMILIES, FIRST, HOST, OUTSIDE, SIZE, VIPS, BalancedHost
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 

@@ -16,8 +16,8 @@ from pyminuteman.addresses import format_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.controller.backends.evidence.probe_records import DEAD_SECONDS
 from pyminuteman.host.sysctls import write_sysctl
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 

@@ -14,9 +14,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.vips.resolution import Reason
 from tests.support.balanced_host import FAMILIES, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.forwarding import ROUTE, TUNNEL, prepare_real_server
 from tests.support.sites.grey_backends import ROUND_ROBIN, Collector, MoodyServer, Site
 from tests.support.waiting import until

@@ -33,7 +33,6 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.server.routes import _METRICS_SECONDS
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import (
     CONTAINER,
     FAMILIES,
@@ -48,15 +47,16 @@ from tests.support.balanced_host import (
     BalancedHost,
     Server,
 )
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.packet_filters import with_iptables
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
-STARTER = f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()"
+STARTER = f"{LONG_HOLD}; from tests.support.cluster.warm_starter import main; main()"
 UNPRIVILEGED = """
 from pyminuteman.daemon.privileges import drop, needed
-from pyminuteman.testing import warm_starter
+from tests.support.cluster import warm_starter
 
 def enter(netns, enter=warm_starter.enter):
     enter(netns)

@@ -10,7 +10,7 @@ import pytest
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.sites.three_daemons import document, minuteman
 
 pytestmark = pytest.mark.kernel

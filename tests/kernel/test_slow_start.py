@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import FIRST, HOST, SECOND, SIZE, BalancedHost
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import until
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.sites.three_daemons import rows
 from tests.support.source_packages import install_example
 

@@ -11,8 +11,8 @@ from pyminuteman.host.filter.sources import Source
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_lines
 
 pytestmark = [pytest.mark.kernel, pytest.mark.iptables]
 

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.host.tools import find
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.containment import require_own_modules
 from tests.support.packet_filters import with_iptables
 from tests.support.patience import PATIENT_DAEMONS

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import until
 

@@ -18,8 +18,8 @@ import pytest
 
 from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.ipvs import IPVSTable, Scope
-from pyminuteman.testing import owned_namespaces
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster import owned_namespaces
+from tests.support.cluster.owned_namespaces import run_lines
 from tests.support.kernel import ipvsadm
 from tests.support.packet_filters import PACKET_FILTERS, host_with
 from tests.support.systemd import ROOT, Systemd

@@ -19,7 +19,6 @@ from pyminuteman.errors import NoTrioLoop
 from pyminuteman.kv import Add, SharedKey, Store, StoreClosed, open_store
 from pyminuteman.kv.gossip.persistence import StoreDatabase
 from pyminuteman.membership import Membership, open_membership
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.support.cancellations import cancelled_at, descriptors
 from tests.support.etcd import needs_etcd
 from tests.support.etcd_stores import etcd_nodes
@@ -31,6 +30,7 @@ from tests.support.interruptions import (
     under_signals,
     working_threads,
 )
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 pytestmark = pytest.mark.heavy

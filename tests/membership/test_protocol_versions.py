@@ -14,8 +14,8 @@ from pyminuteman.membership.driver.node_loop import NodeLoop
 from pyminuteman.membership.effects import Effect, MemberUp, MemberUpdated, Notify, Send
 from pyminuteman.membership.messages import Probe
 from pyminuteman.membership.security.keyring import PlainRing
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.membership.support import make_node, make_record
+from tests.support.memory_transport import MemoryNetwork
 
 THERE = Endpoint("10.0.0.2", 61420)
 

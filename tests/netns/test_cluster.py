@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.membership import Key, save_key_file
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, ClusterUnavailableError, why_no_cluster_namespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces, ClusterUnavailableError, why_no_cluster_namespaces
 from tests.support.members import NodeProcess
 from tests.support.tools import missing, needs
 from tests.support.waiting import until

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from pyminuteman.membership import Key, save_key_file
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, why_no_cluster_namespaces
 from tests.conftest import ROOT
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces, why_no_cluster_namespaces
 from tests.support.tools import needs
 from tests.support.waiting import until
 

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from pyminuteman import open_node
-from pyminuteman.testing.consul_double import ConsulDouble
 from pyminuteman.testing.fake_kernel import FakeKernel
+from tests.support.servers.consul_double import ConsulDouble
 from tests.support.waiting import until
 
 TAGS = ("minuteman.vip=tcp://198.18.0.1:80",)

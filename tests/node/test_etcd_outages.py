@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from pyminuteman.sources.base import SourceState
-from pyminuteman.testing.etcd_server import EtcdCluster, why_no_etcd
 from tests.support.node.pushed_sources import FLAG, PUSH, WEB, accepted, daemon, refused, texts
+from tests.support.servers.etcd_server import EtcdCluster, why_no_etcd
 from tests.support.tools import missing
 from tests.support.waiting import until_async
 

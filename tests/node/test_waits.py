@@ -12,8 +12,8 @@ from pyminuteman.node import NoSuchThing, NotBalanced, NotDrained
 from pyminuteman.node.node import parts_of
 from pyminuteman.node.tasks import fresh_checks
 from pyminuteman.testing.fake_kernel import FakeKernel
-from pyminuteman.testing.owned_namespaces import run_lines
 from tests.support.calls import calls_of
+from tests.support.cluster.owned_namespaces import run_lines
 from tests.support.node.checked_vip import FIRST, HTTP, QUICK, SECOND, times_out, web
 from tests.support.node.one_vip import BOTH, ONE, TWO, WEB, member, rows
 from tests.support.node.operating import nowhere  # noqa: F401 - a fixture

@@ -17,10 +17,10 @@ import pytest
 from benchmarks.busy_host import busy
 from pyminuteman import Destination, Service
 from pyminuteman.membership import Key, save_key_file
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.network_namespace import fresh_network_namespace
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, REFUSED, SECOND, SIZE, VIPS
 from tests.support.busy_host import BOTH, ENTRIES, check_conntrack_listing, check_drain, check_failover, two_backends
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.documents import blocks
 from tests.support.host_with_ports import HostWithPorts
 from tests.support.ipvs import ipvsadm_parity as parity

@@ -20,11 +20,11 @@ from pathlib import Path
 import pytest
 
 from benchmarks.sources.engine_restart import two_hosts
-from pyminuteman.testing.docker_engine import why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.packaging.conftest import ROOT, copy_python, run
 from tests.support.containment import online
 from tests.support.documents import typed
+from tests.support.servers.docker_engine import why_no_dockerd
 from tests.support.tools import needs, tool
 from tests.support.waiting import until
 

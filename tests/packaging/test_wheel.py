@@ -29,7 +29,6 @@ EXPECTED = {
     "share/minuteman/systemd/minuteman.service.d/realtime.conf",
     "share/minuteman/systemd/sysctl.d/50-minuteman.conf",
 }
-OWN_TESTS = "pyminuteman/testing/mesos_double.py"
 LOADED = """
 import importlib, pathlib, sys
 for name in sys.argv[1:]:
@@ -56,7 +55,6 @@ def test_the_wheel_contains_the_manual_the_units_and_no_tests(wheel: Path) -> No
         assert archive.read(f"{data}share/man/man8/minuteman.8").startswith(b".TH MINUTEMAN 8")
         assert b".symtab" not in archive.read("pyminuteman/ipvs/_native.abi3.so")
     assert "cp314-abi3-manylinux" in wheel.name
-    assert OWN_TESTS not in names
     assert not [name for name in names if name.startswith("tests")]
 
 

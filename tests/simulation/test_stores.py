@@ -12,16 +12,16 @@ import pytest
 
 from pyminuteman.kv.gossip.messages import Change, LogPart
 from pyminuteman.kv.operations import AddElement, RemoveElement
-from pyminuteman.testing.checkers.stores import NoEntryComesBack, ReplicasAgree
 from pyminuteman.testing.simulation.bounds import Bounds
 from pyminuteman.testing.simulation.faults import CLEAN
 from pyminuteman.testing.simulation.operations import Operation, Pause
 from pyminuteman.testing.simulation.runner import seed_pool
 from pyminuteman.testing.simulation.scenarios import FAMILIES, draw, family_of
 from pyminuteman.testing.simulation.seeds import seeded
-from pyminuteman.testing.simulation.store_lives import ACTS, run_lives
-from pyminuteman.testing.simulation.stores import LIMITS, TOKENS, StoreCore, StoreCores, Write, writes
 from pyminuteman.testing.simulation.world import Simulation, SimulationFailed
+from tests.simulation.worlds.store_checkers import NoEntryComesBack, ReplicasAgree
+from tests.simulation.worlds.store_lives import ACTS, run_lives
+from tests.simulation.worlds.stores import LIMITS, TOKENS, StoreCore, StoreCores, Write, writes
 
 SEEDS = 40
 LIVES = 8

@@ -10,9 +10,9 @@ from typing import Final
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.soak.checkers import Finding
 from tests.soak.checkers.api import ApiAnswers
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 _PAUSE_SECONDS: Final = 0.4
 _PATHS: Final = ("/v1/status", "/v1/backends", "/metrics", "/v1/members", "/v1/events?format=json&since=0", "/v1/statistics")

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from pyminuteman.ipvs import IPVSTable
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.soak.steps import Kind
 from tests.soak.world import FOREIGN, Held
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 _SECONDS: Final = 60.0
 _ROUTES: Final = Path("/proc/thread-self/net/fib_trie")

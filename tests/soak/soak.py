@@ -17,7 +17,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from pyminuteman.testing.daemon_cluster import DaemonEndedError
 from tests.soak.api_watch import ApiWatch
 from tests.soak.checkers import Finding
 from tests.soak.checkers.api import ApiAnswers
@@ -32,6 +31,7 @@ from tests.soak.hosts.site import Site
 from tests.soak.stage import Stage
 from tests.soak.steady_client import SteadyClient
 from tests.soak.steps import Kind, Step
+from tests.support.cluster.daemon_cluster import DaemonEndedError
 
 CONVERGENCE_SECONDS: Final = 60.0
 """An audit (12 s), a drain (2 s) and detection take twenty, as much as a retry after a full disk.

@@ -15,13 +15,13 @@ from typing import Any, Final
 
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli import exit_codes
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.soak.frozen_servers import FrozenServers
 from tests.soak.kernels import Kernels
 from tests.soak.schedule import FROZEN_PORTS, FROZEN_VIP, PORTS, STEADY_VIP, first_document
 from tests.soak.steady_client import SteadyClient
 from tests.soak.steps import Document, Kind, Step
 from tests.soak.world import LEASE_SECONDS
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 AUDIT_SECONDS: Final = 12
 """An audit starts some programs, to see whether the host is still set up: of ten daemons on one processor that is felt."""
@@ -231,7 +231,7 @@ class Stage:
         new.replace(self.cluster.directory(node) / "config.toml")
 
     def _start_backends(self) -> None:
-        command = [sys.executable, "-m", "pyminuteman.testing.answerers"]
+        command = [sys.executable, "-m", "tests.support.cluster.answerers"]
         self._backends = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self._backends.stdin is not None
         assert self._backends.stdout is not None

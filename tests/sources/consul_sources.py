@@ -14,7 +14,7 @@ from pyminuteman.http_client import HttpOptions
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
-from pyminuteman.testing.consul_double import ConsulDouble
+from tests.support.servers.consul_double import ConsulDouble
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 PATIENCE = PATIENCE_SECONDS

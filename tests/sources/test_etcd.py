@@ -22,7 +22,6 @@ from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.document import plain_vip
 from pyminuteman.sources.etcd import EtcdSource
 from pyminuteman.sources.options import parse_source
-from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
 from pyminuteman.vips.model import VIPKey
 from tests.support.documents import typed
 from tests.support.etcd import (
@@ -38,6 +37,7 @@ from tests.support.etcd import (
     shared_etcd,
     tls_files,
 )
+from tests.support.servers.etcd_server import EtcdCluster, EtcdMember
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 

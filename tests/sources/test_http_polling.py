@@ -12,8 +12,8 @@ import trio
 import trustme
 
 from pyminuteman.sources.http import HttpSource
-from pyminuteman.testing.http_double import Fault, Reply, Request
 from tests.sources.unix_server import collecting, gaps, serving, weights
+from tests.support.servers.http_double import Fault, Reply, Request
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 

@@ -13,7 +13,7 @@ import trio
 
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.sources.base import Source, SourceState
-from pyminuteman.testing.http_double import Handler, HttpDouble, Request
+from tests.support.servers.http_double import Handler, HttpDouble, Request
 from tests.support.virtual_time import running
 
 

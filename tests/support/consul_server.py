@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.testing.etcd_server import free_ports
+from tests.support.servers.etcd_server import free_ports
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 PROGRAM = Path(os.environ.get("PMM_CONSUL", Path(__file__).parents[2] / ".cache/consul")) / "consul"

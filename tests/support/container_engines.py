@@ -20,8 +20,8 @@ from typing import Any, Final, Protocol
 import trio
 
 from pyminuteman._util.nurseries import open_background
-from pyminuteman.testing.docker_engine import Dockerd
-from pyminuteman.testing.http_double import Fault, HttpDouble, Reply, Request
+from tests.support.servers.docker_engine import Dockerd
+from tests.support.servers.http_double import Fault, HttpDouble, Reply, Request
 
 _TERM: Final = "15"
 

@@ -15,7 +15,7 @@ from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.etcd.messages import Delete, Put
 from pyminuteman.etcd.mirror import PrefixMirror
 from pyminuteman.http_client import HttpOptions
-from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember, EtcdTLS, why_no_etcd
+from tests.support.servers.etcd_server import EtcdCluster, EtcdMember, EtcdTLS, why_no_etcd
 from tests.support.tools import needs
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 

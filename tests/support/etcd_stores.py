@@ -17,8 +17,8 @@ import trio.lowlevel
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.etcd import EtcdStore, open_etcd_store
-from pyminuteman.testing.etcd_server import EtcdCluster, why_no_etcd
 from tests.support.etcd import PATIENCE, QUICK
+from tests.support.servers.etcd_server import EtcdCluster, why_no_etcd
 from tests.support.tools import missing
 
 _prefixes = count()

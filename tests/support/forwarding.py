@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import pytest
 
 from pyminuteman.ipvs import ForwardingMethod
-from pyminuteman.testing.owned_namespaces import run_command, run_lines
+from tests.support.cluster.owned_namespaces import run_command, run_lines
 
 MASQUERADE, ROUTE, TUNNEL = FORWARDS = ("masquerade", "route", "tunnel")
 

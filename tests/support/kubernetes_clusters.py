@@ -21,9 +21,9 @@ import yaml
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions
-from pyminuteman.testing.http_double import Fault, HttpDouble, Reply, Request
-from pyminuteman.testing.kubernetes_server import ADMIN, READER, KubernetesServer
 from tests.conftest import ROOT
+from tests.support.servers.http_double import Fault, HttpDouble, Reply, Request
+from tests.support.servers.kubernetes_server import ADMIN, READER, KubernetesServer
 
 Json = dict[str, Any]
 

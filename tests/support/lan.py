@@ -26,9 +26,9 @@ from typing import Any, Self
 
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.host.floating.leases import LEASE_SECONDS
-from pyminuteman.testing import owned_namespaces
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_command, run_lines, thread_inside
+from tests.support.cluster import owned_namespaces
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_command, run_lines, thread_inside
 from tests.support.forwarding import MASQUERADE, TUNNEL, open_tunnels, prepare_real_server
 from tests.support.listeners import end_listener
 from tests.support.waiting import PATIENCE_SECONDS, until

@@ -20,8 +20,8 @@ from collections.abc import Container, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from tests.conftest import ROOT
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 from tests.support.documents import Step, answers_as_shown
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership import Membership, open_membership
-from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.waiting import until_async
 
 CONTACT = Endpoint("127.0.0.1", 1)

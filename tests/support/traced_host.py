@@ -12,9 +12,9 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from pyminuteman.cli import main
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SIZE, VIPS, BalancedHost
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.waiting import until
 
 PORT = 8080

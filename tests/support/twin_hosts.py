@@ -18,8 +18,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from pyminuteman.host.sysctls import write_sysctl
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_command, run_lines
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_command, run_lines
 from tests.support.containment import require_own_modules
 from tests.support.forwarding import MASQUERADE, ROUTE, TUNNEL, prepare_real_server
 from tests.support.tools import tool

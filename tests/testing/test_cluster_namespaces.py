@@ -15,8 +15,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from pyminuteman.testing import cluster_namespaces, owned_namespaces
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, ClusterUnavailableError, sweep, why_no_cluster_namespaces
+from tests.support.cluster import cluster_namespaces, owned_namespaces
+from tests.support.cluster.cluster_namespaces import (
+    ClusterNamespaces,
+    ClusterUnavailableError,
+    sweep,
+    why_no_cluster_namespaces,
+)
 from tests.support.descriptors import nothing_left_open
 from tests.support.tools import needs
 from tests.support.waiting import PATIENCE_SECONDS, until
@@ -199,7 +204,7 @@ def test_two_clusters_of_one_process_are_apart() -> None:
 
 OWNER = """
 import sys, time
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 cluster = ClusterNamespaces(2)
 print(cluster.start(1, ["sleep", "600"]).pid, flush=True)
 time.sleep(600)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster, DaemonEndedError
+from tests.support.cluster.daemon_cluster import DaemonCluster, DaemonEndedError
 
 pytestmark = pytest.mark.kernel
 

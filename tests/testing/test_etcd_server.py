@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pyminuteman.testing.etcd_server import EtcdMember
 from tests.support.etcd import needs_etcd
 from tests.support.etcd import own_etcd as own_etcd  # the fixture
+from tests.support.servers.etcd_server import EtcdMember
 
 pytestmark = needs_etcd
 

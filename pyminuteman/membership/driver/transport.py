@@ -3,7 +3,7 @@
 A transport knows neither messages nor keys. Sending and receiving datagrams never blocks, so the driver can drain the socket in
 one go. Send errors (full buffer, no route, firewall) are counted and the datagram dropped, since the protocol repairs losses.
 
-One contract suite tests both this and :class:`pyminuteman.testing.memory_transport.MemoryTransport`.
+One contract suite tests both this and the tests' transport in memory.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ import pytest
 
 from pyminuteman.controller.floating.election import Election, Move
 from pyminuteman.host.floating.packets import Kind, Packet
-from pyminuteman.testing.simulation import lan_faults as faults
-from pyminuteman.testing.simulation.lan import Lan, LanNode, Machine
-from pyminuteman.testing.simulation.lan_faults import Fault, addresses_of, check_rates, check_served, clients_of, settled_lan
+from tests.simulation.worlds import lan_faults as faults
+from tests.simulation.worlds.lan import Lan, LanNode, Machine
+from tests.simulation.worlds.lan_faults import Fault, addresses_of, check_rates, check_served, clients_of, settled_lan
 
 ADDRESS, SECOND, THIRD = addresses_of(3)
 CUTS = (faults.silent_link, faults.no_carrier, faults.cannot_send, faults.cannot_receive)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyminuteman.testing.simulation import lan_faults as faults
-from pyminuteman.testing.simulation.lan_faults import run_calm_seed, run_seed
+from tests.simulation.worlds import lan_faults as faults
+from tests.simulation.worlds.lan_faults import run_calm_seed, run_seed
 
 
 @pytest.mark.parametrize("seed", range(20))

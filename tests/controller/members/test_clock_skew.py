@@ -7,7 +7,7 @@ import trio
 
 from pyminuteman.controller.members.clocks import Clocks
 from pyminuteman.membership import open_membership
-from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 

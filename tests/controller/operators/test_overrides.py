@@ -20,11 +20,11 @@ from pyminuteman.controller.operators.overrides import Override, Overrides, read
 from pyminuteman.controller.status.snapshot import rfc3339
 from pyminuteman.kv import Assign, GossipStore, SharedKey, open_store
 from pyminuteman.membership import open_membership
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from pyminuteman.vips.choosing.containers import BoundKey
 from pyminuteman.vips.model import BackendKey, ContainerKey, InvalidVIPError, VIPKey, VIPName
 from pyminuteman.vips.resolution import BackendTarget
 from tests.support.hostile import nearly
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 
 NODE = NodeId(b"n" * 16)

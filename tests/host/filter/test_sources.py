@@ -10,8 +10,8 @@ from pyminuteman.host import source_rules
 from pyminuteman.host.filter.sources import SOURCES_MAX, Source, sources_for
 from pyminuteman.host.interfaces import routing
 from pyminuteman.host.interfaces.routing import Device, Hop, Routing, is_news, read_routing, watch_routing
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, why_no_cluster_namespaces
-from pyminuteman.testing.owned_namespaces import run_lines
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces, why_no_cluster_namespaces
+from tests.support.cluster.owned_namespaces import run_lines
 from tests.support.tools import needs
 
 LAN = """link add wan up type veth peer name other; link set other up

@@ -21,10 +21,10 @@ from pyminuteman.kv.errors import StoreClosed, StoreError, StoreUnavailable, Too
 from pyminuteman.kv.etcd import EtcdStore, open_etcd_store
 from pyminuteman.kv.operations import Add, AddElement, Assign, Enable, Remove, SharedKey
 from pyminuteman.kv.store import Changes, StoreLimits
-from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
 from tests.sources.support import SteadyClock, steady_clock
 from tests.support.etcd import QUICK, eventually_does, needs_etcd, own_etcd, put
 from tests.support.etcd_stores import etcd_nodes, lasting_etcd
+from tests.support.servers.etcd_server import EtcdCluster, EtcdMember
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 __all__ = ["own_etcd", "steady_clock"]

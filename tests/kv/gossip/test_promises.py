@@ -13,7 +13,7 @@ from pyminuteman.kv import Add, AddElement, Assign, Remove, SharedKey, StoreLimi
 from pyminuteman.kv.gossip import first_sync, replica
 from pyminuteman.kv.gossip.opening import running_store
 from pyminuteman.membership import Key, Keyring, MembershipConfig, open_membership
-from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 
 CONFIG, IDS, HITS = SharedKey.register("config"), SharedKey.set("ids"), SharedKey.counter("hits")

@@ -29,8 +29,8 @@ from pyminuteman.kv.gossip.trio_driver import TOPIC, GossipStore
 from pyminuteman.kv.operations import Add, Enable, SharedKey
 from pyminuteman.kv.store import Entry, Store, StoreLimits
 from pyminuteman.membership import EpochTaken, Membership, MemberStatus, PartitionSuspected, open_membership
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.kv.support import EPOCH, node
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 

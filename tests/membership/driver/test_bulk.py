@@ -15,7 +15,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.driver.bulk import BulkExchange, TokenBuckets
 from pyminuteman.membership.driver.stream_session import StreamSession
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing, Ring
-from pyminuteman.testing.memory_transport import MemoryNetwork, MemoryTransport
+from tests.support.memory_transport import MemoryNetwork, MemoryTransport
 
 KEY = Key(bytes(range(32)))
 

@@ -34,9 +34,9 @@ from pyminuteman.membership.messages import Heartbeat, Join, Peer, Probe, ProbeR
 from pyminuteman.membership.records import Record
 from pyminuteman.membership.security.keyring import Opened, PlainRing
 from pyminuteman.membership.security.sealing import SIV_BIT, Buffer, opens_siv
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.membership.pulses import KEY, Neighbour, Setting
 from tests.membership.support import EPOCH, make_endpoint, make_record
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.messages import node_id
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async

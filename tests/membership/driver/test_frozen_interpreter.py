@@ -15,14 +15,14 @@ import pytest
 
 from pyminuteman.membership.driver.priority import be_realtime
 from pyminuteman.membership.driver.pulse import SILENCE_SECONDS
-from pyminuteman.testing.standstill import SECONDS
+from tests.support.cluster.standstill import SECONDS
 from tests.support.members import NodeProcess
 from tests.support.waiting import until
 
 
 def start_freezing(command: list[str], **more: Any) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "pyminuteman.testing.standstill", *command[3:], "--priority", "realtime"], **more
+        [sys.executable, "-m", "tests.support.cluster.standstill", *command[3:], "--priority", "realtime"], **more
     )
 
 

@@ -12,7 +12,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership import Key, Keyring, LocalProtocolError, open_membership
 from pyminuteman.membership.driver.contacts import ADDED_MAX
-from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.patience import PATIENT_CONFIG
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import PATIENCE_SECONDS

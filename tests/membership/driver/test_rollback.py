@@ -25,8 +25,8 @@ from pyminuteman.membership.driver.rollback import TOPIC, Report, Rollbacks, rea
 from pyminuteman.membership.messages import Probe, Records, Unicast
 from pyminuteman.membership.security.keyring import PlainRing, Ring
 from pyminuteman.membership.security.replay import BEHIND_MAX, WINDOW, Seen
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.membership.support import EPOCH, START, make_endpoint, make_node, make_record, received
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 

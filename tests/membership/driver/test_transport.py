@@ -10,7 +10,7 @@ import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.driver.transport import NetworkTransport, Transport
-from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.trio

@@ -39,8 +39,8 @@ from pyminuteman.membership.driver.stream_session import StreamSession
 from pyminuteman.membership.effects import Send
 from pyminuteman.membership.messages import Heartbeat, Multicast, PacketId, Peer, Records
 from pyminuteman.membership.security.keyring import PlainRing
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.support.memory_cluster import CONTACT, Cluster, a_cluster
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 

@@ -10,9 +10,9 @@ from pyminuteman.membership import LocalProtocolError, NoContactAnswered, open_m
 from pyminuteman.membership.driver.failed_joins import FailedJoins
 from pyminuteman.membership.driver.subscriptions import PacketInbox
 from pyminuteman.membership.effects import Delivered
-from pyminuteman.testing.memory_transport import MemoryTransport
 from tests.membership.hosts import endpoint, running_hosts
 from tests.membership.support import make_peer
+from tests.support.memory_transport import MemoryTransport
 from tests.support.virtual_time import on_virtual_clock
 
 LARGE = bytes(5000)

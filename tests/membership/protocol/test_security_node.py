@@ -43,7 +43,6 @@ from pyminuteman.membership.messages import (
 from pyminuteman.membership.protocol.node import MembershipNode
 from pyminuteman.membership.records import Record
 from pyminuteman.membership.security.keyring import Key, Keyring
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.membership.support import (
     EPOCH,
     START,
@@ -59,6 +58,7 @@ from tests.membership.support import (
     told_of,
     versions,
 )
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.messages import messages, node_id
 
 TOP = 2**64 - 1

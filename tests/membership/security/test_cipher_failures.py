@@ -17,9 +17,9 @@ from pyminuteman.membership import Key, Keyring, Membership, open_membership
 from pyminuteman.membership.errors import MembershipError
 from pyminuteman.membership.security import siv
 from pyminuteman.membership.security.sealing import SealedLane
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.conftest import ROOT
 from tests.membership.pulses import KEY
+from tests.support.memory_transport import MemoryNetwork
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.slow

@@ -26,9 +26,9 @@ from pyminuteman.kv.errors import StoreUnavailable
 from pyminuteman.membership import Membership
 from pyminuteman.node.parts.composition import policy_of, reader_of, sources, store_of
 from pyminuteman.sources.docker.source import DockerSource
-from pyminuteman.testing.etcd_server import EtcdMember
 from pyminuteman.vips.policy import GUARDED_PORTS, Networks, Policy, Rule
 from tests.support.etcd import PATIENCE, QUICK, enable_users, needs_etcd, own_etcd
+from tests.support.servers.etcd_server import EtcdMember
 from tests.support.waiting import PATIENCE_SECONDS
 
 __all__ = ["own_etcd"]

@@ -18,7 +18,6 @@ import trio
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import Endpoint
-from pyminuteman.testing.memory_transport import MemoryNetwork
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.story import WORLD, Story
 from pyminuteman.testing.simulation.world import CONTACTS, PORT
@@ -27,6 +26,7 @@ from tests.simulation.worlds.daemon import Daemon, Settings, wall_time
 from tests.simulation.worlds.machines import Machine, Machines
 from tests.simulation.worlds.stalls import GATE, Gatekeeper
 from tests.simulation.worlds.vip_sources import VIPSource
+from tests.support.memory_transport import MemoryNetwork
 
 DELAY_SECONDS: Final = (0.0002, 0.002)
 _STOP_SECONDS: Final = 0.45

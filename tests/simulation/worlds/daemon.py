@@ -36,7 +36,6 @@ from pyminuteman.kv.gossip.opening import ALONE_SECONDS, running_store
 from pyminuteman.membership import open_membership
 from pyminuteman.node.startup.stages import _JOIN_SECONDS
 from pyminuteman.sources.base import LatestState, SourceState, SourceStatus, feeding
-from pyminuteman.testing.memory_transport import MemoryTransport
 from pyminuteman.testing.simulation.clock import WALL_START
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
@@ -44,6 +43,7 @@ from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from tests.simulation.worlds.machines import Machine
 from tests.simulation.worlds.stalls import Gate
 from tests.simulation.worlds.vip_sources import Consul, Files, VIPSource
+from tests.support.memory_transport import MemoryTransport
 
 ADDRESS: ContextVar[str] = ContextVar("the address of the machine that a task runs on")
 _POLICY: Final = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))

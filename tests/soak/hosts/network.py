@@ -7,11 +7,11 @@ from itertools import product
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
-from pyminuteman.testing.owned_namespaces import run_command, run_lines, thread_inside
 from tests.soak.hosts.layout import PORTS, VIP_ADDRESSES, Layout, Way, address_of
 from tests.soak.hosts.servers import Servers
 from tests.soak.hosts.world import UNTOUCHED
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.owned_namespaces import run_command, run_lines, thread_inside
 
 _FIREWALL: Final = """flush ruleset
 table inet firewall {

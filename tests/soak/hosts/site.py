@@ -10,13 +10,13 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.soak.hosts.files import config_text, vips_text
 from tests.soak.hosts.layout import MANAGED
 from tests.soak.hosts.network import Network
 from tests.soak.hosts.servers import Servers
 from tests.soak.hosts.world import HostWorld
 from tests.soak.steps import Kind, Step
+from tests.support.cluster.daemon_cluster import DaemonCluster
 
 _START_SECONDS: Final = 120.0
 _ASK_SECONDS: Final = 0.3

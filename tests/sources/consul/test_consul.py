@@ -14,10 +14,10 @@ from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.sources.host_names import address_cache
 from pyminuteman.sources.host_names.this_host import introduce
 from pyminuteman.sources.options import parse_source
-from pyminuteman.testing import consul_double
-from pyminuteman.testing.consul_double import ConsulDouble
 from tests.sources.consul_sources import PATIENCE, TAG, consul, following, settled, shown, source_of
 from tests.sources.support import Resolver, SteadyClock, steady_clock
+from tests.support.servers import consul_double
+from tests.support.servers.consul_double import ConsulDouble
 from tests.support.waiting import until_async
 
 __all__ = ["consul", "steady_clock"]

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from pyminuteman.sources.base import SourceState
-from pyminuteman.testing.consul_double import ConsulDouble
 from pyminuteman.vips.model import VIPKey
 from tests.sources.consul_sources import PATIENCE, TAG, consul, following, settled, shown, source_of
+from tests.support.servers.consul_double import ConsulDouble
 from tests.support.waiting import until_async
 
 __all__ = ["consul"]

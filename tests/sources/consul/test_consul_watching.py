@@ -13,10 +13,10 @@ import trio
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.sources.push import PushSource
-from pyminuteman.testing.consul_double import ConsulDouble
 from tests.controller.kernel_rig import Rig
 from tests.controller.virtual_cluster import Node, open_cluster
 from tests.sources.unix_server import UnixServer, collecting, gaps, serving, weights
+from tests.support.servers.consul_double import ConsulDouble
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 

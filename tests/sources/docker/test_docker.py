@@ -28,10 +28,10 @@ from pyminuteman.sources.docker import listening, session
 from pyminuteman.sources.docker import source as module
 from pyminuteman.sources.docker.source import DockerOptions, DockerSource
 from pyminuteman.sources.options import parse_source
-from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
-from pyminuteman.testing.http_double import Fault
 from tests.sources.support import SteadyClock, reading, record_failures, settled, steady_clock
 from tests.support.container_engines import Engine, EngineDouble, RealEngine
+from tests.support.servers.docker_engine import Dockerd, open_dockerd, why_no_dockerd
+from tests.support.servers.http_double import Fault
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 __all__ = ["steady_clock"]

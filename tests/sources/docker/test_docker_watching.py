@@ -16,9 +16,9 @@ from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.docker import listening
 from pyminuteman.sources.docker.source import DockerOptions, DockerSource
 from pyminuteman.sources.docker.vips import Start
-from pyminuteman.testing.http_double import Reply, Request
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 from tests.sources.unix_server import collecting, serving
+from tests.support.servers.http_double import Reply, Request
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 

@@ -26,8 +26,6 @@ from pyminuteman.sources.kubernetes import watching
 from pyminuteman.sources.kubernetes.access import ServerAccess
 from pyminuteman.sources.kubernetes.source import KubernetesOptions, KubernetesSource
 from pyminuteman.sources.options import parse_source
-from pyminuteman.testing.http_double import Fault
-from pyminuteman.testing.kubernetes_server import ADMIN, KubernetesServer, why_no_kubernetes
 from tests.sources.support import SteadyClock, reading, record_failures, settled, steady_clock
 from tests.support.documents import typed
 from tests.support.gate import open_gate
@@ -45,6 +43,8 @@ from tests.support.kubernetes_clusters import (
     versioned,
 )
 from tests.support.registry_site import HOSTS, REGISTRY, SERVER_PORT, VIP, open_site
+from tests.support.servers.http_double import Fault
+from tests.support.servers.kubernetes_server import ADMIN, KubernetesServer, why_no_kubernetes
 from tests.support.waiting import until_async
 
 __all__ = ["steady_clock"]

@@ -15,9 +15,9 @@ import trio
 
 from pyminuteman.sources.kubernetes.access import ServerAccess
 from pyminuteman.sources.kubernetes.source import KubernetesSource
-from pyminuteman.testing.http_double import Reply, Request
 from tests.sources.unix_server import collecting, serving, weights
 from tests.support.kubernetes_clusters import endpoints, service
+from tests.support.servers.http_double import Reply, Request
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 

@@ -16,10 +16,10 @@ from pyminuteman.http_client import HttpOptions
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.mesos.source import MesosMode, MesosOptions, MesosSource
 from pyminuteman.sources.mesos.state import MesosState
-from pyminuteman.testing.http_double import Fault
-from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIPKey, VIPName
 from tests.sources.support import SOON, SteadyClock, record_failures, states_of, steady_clock
+from tests.support.servers.http_double import Fault
+from tests.support.servers.mesos_double import MesosDouble, open_mesos_double
 from tests.support.waiting import until_async
 
 __all__ = ["steady_clock"]

@@ -14,8 +14,8 @@ import trio
 
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.options import parse_source
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, why_no_cluster_namespaces
 from pyminuteman.vips.model import Backend
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces, why_no_cluster_namespaces
 from tests.support.mesos.background import in_background
 from tests.support.mesos.double import DoubleCluster, double_cluster
 from tests.support.mesos.real import RealCluster, real_cluster

@@ -13,10 +13,10 @@ from pyminuteman.sources.base import LatestState, SourceError, SourceState, pars
 from pyminuteman.sources.host_names.address_cache import HostAddresses
 from pyminuteman.sources.mesos.outage import OutageStatus, withdraw_when_silent
 from pyminuteman.sources.mesos.servers import Servers
-from pyminuteman.testing.http_double import Fault
-from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIP, VIPKey
 from tests.sources.support import Resolver
+from tests.support.servers.http_double import Fault
+from tests.support.servers.mesos_double import MesosDouble, open_mesos_double
 from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.trio

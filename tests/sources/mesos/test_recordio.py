@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.mesos.recordio import HEADER_MAX_BYTES, RecordDecoder, RecordError
-from pyminuteman.testing.mesos_double import encode_record
+from tests.support.servers.mesos_double import encode_record
 
 
 def pieces(data: bytes, cuts: list[int]) -> list[bytes]:

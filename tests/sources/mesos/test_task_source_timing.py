@@ -11,11 +11,11 @@ import trio
 
 from pyminuteman.sources.mesos.marathon import MarathonOptions, MarathonSource
 from pyminuteman.sources.mesos.source import MesosMode, MesosOptions, MesosSource
-from pyminuteman.testing.http_double import Fault
-from pyminuteman.testing.marathon_double import MarathonDouble
-from pyminuteman.testing.mesos_double import MesosDouble
 from tests.sources.support import Resolver
 from tests.sources.unix_server import collecting, gaps, serving, weights
+from tests.support.servers.http_double import Fault
+from tests.support.servers.marathon_double import MarathonDouble
+from tests.support.servers.mesos_double import MesosDouble
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 

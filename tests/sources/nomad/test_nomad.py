@@ -12,10 +12,10 @@ from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.nomad import events, services
 from pyminuteman.sources.nomad import source as nomad_source
 from pyminuteman.sources.options import parse_source
-from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces
-from pyminuteman.testing.http_double import open_http_double
+from tests.support.cluster.cluster_namespaces import why_no_cluster_namespaces
 from tests.support.nomad.double import NomadDouble
 from tests.support.nomad.real import real_nomad
+from tests.support.servers.http_double import open_http_double
 from tests.support.tools import needs
 from tests.support.waiting import PATIENCE_SECONDS, until
 

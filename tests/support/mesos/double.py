@@ -17,9 +17,9 @@ from typing import Any
 
 import trio
 
-from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from tests.support.mesos.background import in_background
 from tests.support.mesos.tasks import AGENT_HOSTNAME, AGENTS, FRAMEWORK, HOSTS, MASTER, Task
+from tests.support.servers.mesos_double import MesosDouble, open_mesos_double
 from tests.support.waiting import until
 
 Document = dict[str, Any]

@@ -10,7 +10,7 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 from tests.support.mesos.scheduler import Scheduler
 from tests.support.mesos.tasks import AGENT_HOSTNAME, AGENTS, MASTER, Task
 from tests.support.tools import missing

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import trio
 
-from pyminuteman.testing.http_double import Reply, Request
+from tests.support.servers.http_double import Reply, Request
 
 HOSTS = "10.0.0.1", "10.0.0.2"
 HOST = HOSTS[0]

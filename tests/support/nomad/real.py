@@ -11,7 +11,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any
 
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 from tests.support.tools import missing
 from tests.support.waiting import PATIENCE_SECONDS, until
 

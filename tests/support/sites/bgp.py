@@ -17,8 +17,8 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
 from pyminuteman.addresses import format_endpoint
-from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.conftest import ROOT
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.documents import blocks
 from tests.support.tools import tool
 

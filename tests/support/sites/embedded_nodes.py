@@ -12,8 +12,8 @@ import pytest
 
 from pyminuteman import IPVSTable, Scope
 from pyminuteman.membership import Key, save_key_file
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from tests.support.balanced_host import LONG_HOLD, Server
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 from tests.support.waiting import until
 
 VIP = ("198.18.0.1", 80)

@@ -25,8 +25,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyminuteman.host.trace.kernel import route_to
-from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.owned_namespaces import run_command, run_lines
+from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.cluster.owned_namespaces import run_command, run_lines
 from tests.support.forwarding import FORWARDS, MASQUERADE, TUNNEL, prepare_real_server
 from tests.support.lan import place
 from tests.support.waiting import PATIENCE_SECONDS

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 
-from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.waiting import PATIENCE_SECONDS
 
 SIZE = 3

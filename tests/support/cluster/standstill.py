@@ -1,6 +1,6 @@
 """The command line, with an interpreter that freezes on a signal while its process stays alive.
 
-    python -m pyminuteman.testing.standstill members run ...
+    python -m tests.support.cluster.standstill members run ...
 
 SIGUSR2 stops it for two seconds, SIGWINCH for a minute: a C call holds the GIL, so no thread runs Python.
 It writes a line to standard error when that begins.

@@ -9,8 +9,8 @@ from pyminuteman.kv.store import Entry
 from pyminuteman.testing.checkers.checker import Checker
 from pyminuteman.testing.simulation.bounds import Bounds
 from pyminuteman.testing.simulation.process import Process
-from pyminuteman.testing.simulation.stores import TOKENS, StoreCore
 from pyminuteman.testing.simulation.world import Simulation
+from tests.simulation.worlds.stores import TOKENS, StoreCore
 
 
 class ReplicasAgree(Checker):
@@ -25,7 +25,7 @@ class ReplicasAgree(Checker):
             published = sorted(
                 Entry(key, process.id, value) for process, core in cores for key, value in core.replica.own().items()
             )
-            if len(cores) < 2:  # noqa: PLR2004 - it and another
+            if len(cores) < 2:
                 continue
             self.judged += 1
             values = cores[0][1].replica.shared.values("")

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Final
 
 from pyminuteman.controller.floating.standby import WAIT_SECONDS
-from pyminuteman.testing.simulation.lan import Lan, LanNode, Machine
 from pyminuteman.testing.simulation.seeds import seeded
+from tests.simulation.worlds.lan import Lan, LanNode, Machine
 
 PACKETS_MAX: Final = 14
 """In one second. Switches that inspect ARP shut a port at 15."""
@@ -187,7 +187,7 @@ def run_seed(seed: int) -> Lan:
     rng = seeded("lan faults", seed)
     addresses = addresses_of(rng.choice((1, 1, 1, 2, 3, 16)))
     nodes = rng.choice((1, 2, 2, 3, 3, 5, 8))
-    wait_seconds = 2.0 if seed % 4 == 3 else WAIT_SECONDS  # noqa: PLR2004 - one history in four
+    wait_seconds = 2.0 if seed % 4 == 3 else WAIT_SECONDS
     lan = settled_lan(seed, nodes, len(addresses), has_gateway=rng.randrange(5) > 0, wait_seconds=wait_seconds)
     if lan.gateway is not None and rng.randrange(5) == 0:
         lan.tell("the gateway dies")

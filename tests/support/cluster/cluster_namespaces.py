@@ -28,9 +28,9 @@ from types import TracebackType
 from typing import Any, Self
 
 from pyminuteman._system.capabilities import Capability, Privileges
-from pyminuteman.testing import owned_namespaces
-from pyminuteman.testing.owned_namespaces import CommandFailedError, run_command, run_lines, sweep, thread_inside
 from pyminuteman.testing.processes import search_path
+from tests.support.cluster import owned_namespaces
+from tests.support.cluster.owned_namespaces import CommandFailedError, run_command, run_lines, sweep, thread_inside
 
 _BRIDGE = "bridge0"
 _INTERFACE = "eth0"  # of every node
@@ -142,7 +142,7 @@ class ClusterNamespaces:
         system calls show the node's.
         """
         with self.inside(node):
-            process = subprocess.Popen(command, **options)  # noqa: S603 - the caller's command
+            process = subprocess.Popen(command, **options)
         self._processes = [running for running in self._processes if running.returncode is None]
         self._processes.append(process)
         return process
@@ -229,7 +229,7 @@ class ClusterNamespaces:
         families = [(_IPV4, self.address)] + ([(_IPV6, self.address6)] if self.ipv6 else [])
         yield "link set lo up"
         for network, address in families:
-            nodad = " nodad" if network.version == 6 else ""  # noqa: PLR2004 - addresses are unique, so skip DAD
+            nodad = " nodad" if network.version == 6 else ""
             yield f"address add {address(node)}/{network.prefixlen} dev {_INTERFACE}{nodad}"
         yield f"link set {_INTERFACE} up"
         for other in range(self.size):

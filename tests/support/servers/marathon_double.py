@@ -13,7 +13,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import trio
 
-from pyminuteman.testing.http_double import Fault, HttpDouble, Reply, Request, open_http_double
+from tests.support.servers.http_double import Fault, HttpDouble, Reply, Request, open_http_double
 
 
 class MarathonDouble:

@@ -25,7 +25,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 
 import trio
 
-from pyminuteman.testing.http_double import Fault, Reply, Request, open_http_double
+from tests.support.servers.http_double import Fault, Reply, Request, open_http_double
 
 _CATALOG: Final = ""
 _PREFIX: Final = "/v1/health/service/"

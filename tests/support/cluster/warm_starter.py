@@ -1,7 +1,7 @@
 """Starts daemons by forking a preloaded process: 0.15 s each in a guest kernel, against 0.8 s for a new interpreter.
 
-Run as `python -m pyminuteman.testing.warm_starter`, it reads JSON lines on standard input and replies on standard
-output; :class:`pyminuteman.testing.daemon_cluster.DaemonCluster` is its client. It has one thread, so forking it is safe, and
+Run as `python -m tests.support.cluster.warm_starter`, it reads JSON lines on standard input and replies on standard
+output; :class:`tests.support.cluster.daemon_cluster.DaemonCluster` is its client. It has one thread, so forking it is safe, and
 it is the parent of what it starts, so a process id that it signals cannot have been reused. When its standard input ends it
 kills them all.
 

@@ -74,7 +74,7 @@ class EtcdMember:
         if self.is_running:
             return
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen(  # noqa: S603 - our own arguments
+            self._process = subprocess.Popen(
                 self._command(),
                 stdin=subprocess.DEVNULL,
                 stdout=log,

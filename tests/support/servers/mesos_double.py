@@ -15,7 +15,7 @@ from typing import Final, Self
 
 import trio
 
-from pyminuteman.testing.http_double import Fault, HttpDouble, Reply, Request, open_http_double
+from tests.support.servers.http_double import Fault, HttpDouble, Reply, Request, open_http_double
 
 _EMPTY_STATE: Final = {"pid": "master@127.0.0.1:5050", "slaves": [], "recovered_slaves": [], "frameworks": []}
 
@@ -158,7 +158,7 @@ class MesosDouble:
 async def open_mesos_double(double: MesosDouble, *, port: int = 0) -> AsyncIterator[MesosDouble]:
     """Serve the double on loopback while the block runs."""
     async with open_http_double(double.handle, port=port) as server:
-        double._server = server  # noqa: SLF001 - of this module
+        double._server = server
         yield double
 
 

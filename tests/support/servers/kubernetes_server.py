@@ -20,8 +20,8 @@ from typing import Any, Final, Self
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from pyminuteman.testing.etcd_server import EtcdCluster, free_ports, why_no_etcd
 from pyminuteman.testing.processes import wait_or_kill
+from tests.support.servers.etcd_server import EtcdCluster, free_ports, why_no_etcd
 
 ADMIN: Final = "admins-token"
 """The token of a user with all permissions."""
@@ -47,7 +47,7 @@ _OPTIONS: Final = (
 def programs() -> Path:
     """Where ``kube-apiserver`` and ``kube-proxy`` are: $PMM_KUBERNETES, or in .cache beside this package."""
     named = os.environ.get("PMM_KUBERNETES")
-    return Path(named) if named else Path(__file__).parents[2] / ".cache" / "kubernetes"
+    return Path(named) if named else Path(__file__).parents[3] / ".cache" / "kubernetes"
 
 
 def why_no_kubernetes() -> str | None:
@@ -97,7 +97,7 @@ class KubernetesServer:
         command = [str(programs() / "kube-apiserver"), *_OPTIONS, *files, *places, *self._extra]
         setpriv = shutil.which("setpriv")
         with (directory / "apiserver.log").open("ab") as log:
-            self._process = subprocess.Popen(  # noqa: S603 - our own arguments
+            self._process = subprocess.Popen(
                 [setpriv, "--pdeathsig", "KILL", *command] if setpriv else command, stdout=log, stderr=log
             )
 

@@ -1,6 +1,6 @@
 """Thousands of HTTP backends in one process, listening in any number of network namespaces.
 
-`python -m pyminuteman.testing.answerers` reads commands as JSON lines on standard input, and replies to each
+`python -m tests.support.cluster.answerers` reads commands as JSON lines on standard input, and replies to each
 with a line. Each request is answered with the name of its listener, and its connection closed. The single thread answers
 some 10,000 connections a second, so that a benchmark on one processor measures the balancer and not its backends.
 

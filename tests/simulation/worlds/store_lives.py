@@ -17,8 +17,8 @@ from pyminuteman.membership.records import Record
 from pyminuteman.testing.simulation.faults import Faults
 from pyminuteman.testing.simulation.process import Host
 from pyminuteman.testing.simulation.seeds import seeded
-from pyminuteman.testing.simulation.stores import COUNTER, LIMITS, TOKENS, StoreCore, StoreCores
 from pyminuteman.testing.simulation.world import Simulation
+from tests.simulation.worlds.stores import COUNTER, LIMITS, TOKENS, StoreCore, StoreCores
 
 ACTS: Final = ("reopen", "newcomers", "absence", "split", "blackout")
 _ACTS_A_SEED: Final = 3

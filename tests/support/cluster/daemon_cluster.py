@@ -31,7 +31,8 @@ from pyminuteman._system.state_files import remove_spare
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.ipvs import IPVSTable, NetlinkBackend, Scope
-from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster import CHECKOUT
+from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 
 _START_SECONDS: Final = 120.0
 _END_SECONDS: Final = 60.0
@@ -69,7 +70,7 @@ class DaemonCluster:
         *,
         settings: Mapping[str, str] | None = None,
         ipv6: bool = False,
-        starter: Sequence[str] = ("-m", "pyminuteman.testing.warm_starter"),
+        starter: Sequence[str] = ("-m", "tests.support.cluster.warm_starter"),
     ) -> None:
         _raise_neighbour_limits(size)
         self.size = size
@@ -261,7 +262,7 @@ group = ""
 """
 
     def _launch_starter(self, command: Sequence[str]) -> None:
-        self._starter = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603 - our own arguments
+        self._starter = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=CHECKOUT)
         self._requests, answers = cast("IO[bytes]", self._starter.stdin), cast("IO[bytes]", self._starter.stdout)
         self._reader = threading.Thread(target=self._read, args=(answers,), name="warm-starter", daemon=True)
         self._reader.start()

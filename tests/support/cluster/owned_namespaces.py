@@ -102,7 +102,7 @@ def run_lines(lines: Iterable[str], *, namespace: str | None = None, command: st
 
 def run_command(command: list[str], text: str = "") -> str:
     """Run a command with `text` as input and return its output; CommandFailedError if it fails."""
-    done = subprocess.run(  # noqa: S603 - our own arguments
+    done = subprocess.run(
         command,
         input=text,
         capture_output=True,

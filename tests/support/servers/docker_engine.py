@@ -74,12 +74,12 @@ class Dockerd:
         places += f" --data-root {at}/data --exec-root {at}/exec --cgroup-parent /{at.name}"
         words = [*self.inside, *command, *_SETTINGS.split(), *places.split()]
         with (at / "log").open("ab") as log:
-            self._process = subprocess.Popen(words, stdout=log, stderr=log)  # noqa: S603 - our own arguments
+            self._process = subprocess.Popen(words, stdout=log, stderr=log)
 
     def _wait(self) -> None:
         assert self._process is not None
         end = time.monotonic() + _READY_SECONDS  # noqa: TID251 - a driver
-        while subprocess.run([*self.command, "version"], capture_output=True, check=False).returncode:  # noqa: S603
+        while subprocess.run([*self.command, "version"], capture_output=True, check=False).returncode:
             if self._process.poll() is not None or time.monotonic() > end:  # noqa: TID251
                 raise DockerError(f"dockerd did not start: {self._log_tail()}")
             time.sleep(0.1)
@@ -89,7 +89,7 @@ class Dockerd:
         assert self._process is not None
         if self._process.poll() is None:
             kill = f"kill $(cat {self._directory}/d.pid)"  # a pid of the engine's namespace
-            subprocess.run([*self.inside, "sh", "-c", kill], check=True)  # noqa: S603 - our own arguments
+            subprocess.run([*self.inside, "sh", "-c", kill], check=True)
             self._process.wait(_COMMAND_SECONDS)
 
     def forget(self) -> None:
@@ -112,9 +112,7 @@ class Dockerd:
 
     def docker(self, *words: str, data: bytes = b"") -> str:
         """Run a ``docker`` command and return its output; DockerError if it fails."""
-        done = subprocess.run(  # noqa: S603 - the caller's arguments
-            [*self.command, *words], input=data, capture_output=True, check=False, timeout=_COMMAND_SECONDS
-        )
+        done = subprocess.run([*self.command, *words], input=data, capture_output=True, check=False, timeout=_COMMAND_SECONDS)
         if done.returncode:
             raise DockerError(f"docker {' '.join(words)}: {done.stderr.decode()}")
         return done.stdout.decode()
@@ -132,11 +130,11 @@ class Dockerd:
         """
         for program, place in programs.items():
             executable = shutil.which(program) or program
-            linked = subprocess.run(["ldd", executable], capture_output=True, text=True, check=False).stdout  # noqa: S603, S607
+            linked = subprocess.run(["ldd", executable], capture_output=True, text=True, check=False).stdout
             for path, at in [(executable, place), *((path, path[1:]) for path in re.findall(r"/\S+", linked))]:
                 (root / at).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(path, root / at)
-        archive = subprocess.run(["tar", "c", "-C", str(root), "."], capture_output=True, check=True).stdout  # noqa: S603, S607
+        archive = subprocess.run(["tar", "c", "-C", str(root), "."], capture_output=True, check=True).stdout
         self.docker("import", "--change", f"CMD {json.dumps([*command])}", "-", name, data=archive)
 
     def remove_all(self) -> None:
@@ -187,7 +185,7 @@ def _namespaces(directory: Path, netns: str | None) -> Iterator[None]:
     begin = f"{mounts}{'true' if netns else 'ip link set lo up'} && echo && exec cat"
     command = ["setpriv", "--pdeathsig", "KILL", "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     command += [*([] if netns else ["--net"]), "sh", "-c", begin]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:  # noqa: S603 - our own arguments
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdin is not None  # for the type checker
         assert holder.stdout is not None
         try:
