@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 REALTIME_PRIORITY: Final = 10
 """On the scale of 1 to 99: above every ordinary process, below the kernel's interrupt threads (50)."""
 _CAP_SYS_NICE: Final = 23  # linux/capability.h
-_ALL_USERS: Final = ["0", "0", "4294967295"]
+_ALL_USERS: Final = [b"0", b"0", b"4294967295"]
 """The ``uid_map`` of the initial user namespace (user_namespaces(7))."""
 
 
@@ -49,7 +49,8 @@ def _has_sys_nice() -> bool:
     try:
         status = Path("/proc/thread-self/status").read_bytes()
         users = Path("/proc/self/uid_map")  # a kernel without user namespaces has no such file
-        is_initial = not users.exists() or users.read_text(encoding="ascii").split() == _ALL_USERS
+        # Reading text would load a codec, and a process that has changed its user may be unable to read Python's files.
+        is_initial = not users.exists() or users.read_bytes().split() == _ALL_USERS
         return is_initial and bool(int(status.partition(b"\nCapEff:")[2].split()[0], 16) >> _CAP_SYS_NICE & 1)
     except OSError, IndexError:
         return False

@@ -23,7 +23,10 @@ def offer(turns: Turns[str], owner: Owner, count: int) -> int:
     return len(turns.running) - before
 
 
-@pytest.mark.parametrize(("limit", "budget"), [(256, 64), (1024, 256), (4096, 1792), (65536, 16384), (-1, 16384)])
+# RLIM_INFINITY is -1 on Python 3.14, and 2**64 - 1 from 3.15 on.
+@pytest.mark.parametrize(
+    ("limit", "budget"), [(256, 64), (1024, 256), (4096, 1792), (65536, 16384), (-1, 16384), (2**64 - 1, 16384)]
+)
 def test_checks_leave_descriptors_for_the_rest_of_the_process(limit, budget) -> None:
     assert descriptor_budget(limit) == budget
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -94,7 +95,7 @@ async def test_priority_that_was_not_requested_is_not_granted() -> None:
 
 @pytest.mark.parametrize(
     ("capable", "limit", "blames_cgroup"),
-    [(False, 0, False), (False, 9, False), (False, 10, True), (False, -1, True), (True, 0, True)],
+    [(False, 0, False), (False, 9, False), (False, 10, True), (False, resource.RLIM_INFINITY, True), (True, 0, True)],
 )
 def test_a_refusal_asks_only_for_what_is_missing(
     monkeypatch: pytest.MonkeyPatch, capable: bool, limit: int, blames_cgroup: bool
@@ -105,6 +106,20 @@ def test_a_refusal_asks_only_for_what_is_missing(
     assert reason.startswith("not permitted")
     assert ("CONFIG_RT_GROUP_SCHED" in reason) == blames_cgroup
     assert ("it takes CAP_SYS_NICE" in reason) != blames_cgroup
+
+
+def test_a_refusal_is_explained_without_loading_a_module() -> None:
+    """A program that has changed its user may be unable to read Python's own files."""
+    program = """
+import errno, resource, sys
+from pyminuteman.membership.driver.priority import reason_of
+
+resource.setrlimit(resource.RLIMIT_RTPRIO, (0, 0))
+sys.meta_path.clear()
+print(reason_of(errno.EPERM))
+"""
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.stdout.startswith("not permitted"), done.stderr
 
 
 @pytest.mark.slow
