@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 from math import inf
@@ -17,24 +17,27 @@ import trio
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.backends.watchers.prober import Prober
-from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.commands import Commands
-from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.loop import NodeParts, NodeRunner
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.reconciler import Reconciler
+from pyminuteman.controller.loop import NodeRunner
+from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.controller.status.reader import StatusReader
 from pyminuteman.health.checks import ConnectionRefused, TCPCheck
-from pyminuteman.health.monitor import open_monitor
-from pyminuteman.kv import StoreLimits, open_store
-from pyminuteman.membership import MembershipConfig, open_membership
+from pyminuteman.ipvs import IPVSTable
+from pyminuteman.kv import StoreLimits
+from pyminuteman.membership import MembershipConfig
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.push import PushSource
+from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
-from pyminuteman.vips.table.desired import DesiredTable
 from tests.controller.kernel_rig import Rig
+from tests.support.controller.whole_node import open_runner
 from tests.support.memory_transport import MemoryNetwork
+from tests.support.patience import PATIENT_CONFIG
+from tests.support.waiting import PATIENCE_SECONDS
 
 POLICY = Policy(
     (Rule(vip_networks=Networks("11.0.0.0/8", "12.0.0.0/8", "198.19.0.0/16"), backend_networks=Networks("10.0.0.0/8")),)
@@ -72,6 +75,13 @@ class Node:
     @property
     def status(self) -> StatusReader:
         return StatusReader(runner=self.runner, cluster="c", engine="gossip", zone="z")
+
+    def weights(self) -> dict[str, int]:
+        """The kernel's destinations of all services, with their weights."""
+        snapshot, weights = self.kernel.read(), {}
+        for service in snapshot:
+            weights |= {str(BackendKey(row.address, row.port)): row.weight for row in snapshot.destinations(service.key)}
+        return weights
 
     def reader(self, name: str, source: Source) -> SourceRunner:
         return SourceRunner(name, source, events=self.events, changed=lambda: self.runner.publish())  # noqa: PLW0108 - made later
@@ -114,8 +124,8 @@ class Cluster:
         node.seed = stopped.seed + 1000
         return await self.boot(node)
 
-    async def boot(self, node: Node) -> Node:
-        await self._nursery.start(self._run, node, None)
+    async def boot(self, node: Node, limits: StoreLimits | None = None) -> Node:
+        await self._nursery.start(self._run, node, limits)
         return node
 
     def cut_off(self, node: Node) -> None:
@@ -138,36 +148,27 @@ class Cluster:
             raise ConnectionRefused("refused")
 
     async def _run(self, node: Node, limits: StoreLimits | None, task_status: trio.TaskStatus[None]) -> None:
-        rng, table = Random(node.seed), DesiredTable(own_addresses=[node.endpoint.address])  # noqa: S311 - of a test
         HOST.set(node.number)
-        disk = self.disks and self.disks / str(node.number)
-        async with (
-            open_membership(
+        node.sources = Sources(runners=[node.reader("web", node.source)], options={"web": PublishOptions()})
+        async with AsyncExitStack() as stack:
+            node.runner = await open_runner(
+                stack,
                 name=node.name,
-                config=self.config,
+                address=node.endpoint.address,
                 transport=self.network.transport(node.endpoint),
                 contacts=[self.nodes[0].endpoint] if node.number > 1 else [],
-                insecure=True,
-                state_directory=disk,
-                rng=rng,
-            ) as membership,
-            open_store(membership, limits=limits, path=disk and disk / "store.db", alone_seconds=0.5, rng=rng) as store,
-            open_monitor(dice=rng) as monitor,
-        ):
-            node.sources = Sources(runners=[node.reader("web", node.source)], options={"web": PublishOptions()})
-            node.runner = NodeRunner(
-                NodeParts(
-                    membership=membership,
-                    store=store,
-                    sources=node.sources,
-                    builder=DesiredStateBuilder(ClaimTable(), table, POLICY),
-                    monitor=monitor,
-                    reconcilers={"": node.rig.reconciler},
-                    events=node.events,
-                    prober=Prober(table),
-                    clock=lambda: 1e9 + trio.current_time(),
-                )
+                disk=self.disks and self.disks / str(node.number),
+                rng=Random(node.seed),  # noqa: S311 - of a test
+                policy=POLICY,
+                limits=limits,
+                events=node.events,
+                make_sources=lambda: node.sources,
+                make_reconciler=lambda: node.rig.reconciler,
+                config=self.config,
+                join_seconds=0,  # Tests count time from the boot, also when the contact is away.
+                alone_seconds=0.5,  # The first host has no contacts, so after a reboot the others need time to find it.
             )
+            node.runner.membership.leave_at_end = True  # A node leaves when its life is cancelled, unless it is told otherwise.
             task_status.started()
             with node.life:
                 await node.runner.run()
@@ -181,3 +182,27 @@ async def open_cluster() -> AsyncIterator[Cluster]:
             cluster = Cluster(nursery)
             patch.setattr(TCPCheck, "run", lambda check: cluster.answer(check))  # noqa: PLW0108 - it must become a method
             yield cluster
+
+
+@asynccontextmanager
+async def open_nodes(
+    count: int, directory: Path, *, limits: StoreLimits | None = None, **options: Any
+) -> AsyncIterator[list[Node]]:
+    """Ready nodes for a test on the real clock. Their ledgers are in the directory, and the options are their reconcilers'."""
+    async with open_cluster() as cluster:
+        cluster.config = PATIENT_CONFIG
+        with trio.fail_after(PATIENCE_SECONDS):
+            for number in range(1, count + 1):
+                rig = Rig(ledger=Ledger(directory / f"ledger-{number}.json"))
+                node = Node(number, rig, PushSource())
+                # The rig's own reconciler reads trio's clock, which a real thread cannot do.
+                rig.reconciler = Reconciler(
+                    "",
+                    open_table=lambda scope, drain, kernel=rig.kernel: IPVSTable(scope=scope, drain=drain, backend=kernel),
+                    ledger=rig.ledger,
+                    options=ReconcilerOptions(**{"managed": ("11.0.0.0/8",), "drain_seconds": 0} | options),
+                    emit=node.events.emit,
+                )
+                cluster.nodes.append(await cluster.boot(node, limits))
+                await node.runner.ready.wait()
+        yield cluster.nodes

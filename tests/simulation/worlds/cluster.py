@@ -22,10 +22,11 @@ from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.story import WORLD, Story
 from pyminuteman.testing.simulation.world import CONTACTS, PORT
 from tests.simulation.worlds.answers import answer_checks
-from tests.simulation.worlds.daemon import Daemon, Settings, wall_time
+from tests.simulation.worlds.daemon import Daemon, Settings
 from tests.simulation.worlds.machines import Machine, Machines
 from tests.simulation.worlds.stalls import GATE, Gatekeeper
 from tests.simulation.worlds.vip_sources import VIPSource
+from tests.support.controller.whole_node import wall_time
 from tests.support.memory_transport import MemoryNetwork
 
 DELAY_SECONDS: Final = (0.0002, 0.002)

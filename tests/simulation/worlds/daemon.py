@@ -17,40 +17,28 @@ from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.backends.checks.reboots import boot_entry
 from pyminuteman.controller.backends.probes.witnesses import Routes
-from pyminuteman.controller.backends.watchers.prober import Prober
-from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
-from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.controller.loop import NodeParts, NodeRunner
-from pyminuteman.controller.members.clocks import Clocks
+from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.controller.restart import announce_exit, clear_restart
-from pyminuteman.health.monitor import open_monitor
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import IPVSTable
 from pyminuteman.kv import StoreLimits
-from pyminuteman.kv.gossip.opening import ALONE_SECONDS, running_store
-from pyminuteman.membership import open_membership
-from pyminuteman.node.startup.stages import _JOIN_SECONDS
 from pyminuteman.sources.base import LatestState, SourceState, SourceStatus, feeding
-from pyminuteman.testing.simulation.clock import WALL_START
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
-from pyminuteman.vips.table.desired import DesiredState, DesiredTable
+from pyminuteman.vips.table.desired import DesiredState
 from tests.simulation.worlds.machines import Machine
 from tests.simulation.worlds.stalls import Gate
 from tests.simulation.worlds.vip_sources import Consul, Files, VIPSource
+from tests.support.controller.whole_node import open_runner, wall_time
 from tests.support.memory_transport import MemoryTransport
 
 ADDRESS: ContextVar[str] = ContextVar("the address of the machine that a task runs on")
 _POLICY: Final = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
-
-
-def wall_time() -> float:
-    return WALL_START + trio.current_time()
 
 
 @dataclass(slots=True)
@@ -93,7 +81,7 @@ class _FileRunner(SourceRunner):
 
 
 class Daemon:
-    """It opens and closes its parts in the order of :mod:`pyminuteman.node.startup.stages`.
+    """A whole node that reads its machine's sources and programs its machine's kernel.
 
     Attributes:
         runner: None until it has joined the others, or has given that up.
@@ -152,49 +140,25 @@ class Daemon:
                 await self._stopping.wait()
 
     async def _open(self, name: str, disk: Path, contacts: Sequence[Endpoint], stack: AsyncExitStack) -> NodeRunner:
-        rng, settings, machine = self._rng, self._settings, self.machine
-        membership = await stack.enter_async_context(
-            open_membership(
-                name=name,
-                transport=self._transport,
-                contacts=contacts,
-                insecure=True,
-                state_directory=disk,
-                rng=rng,
-                leave_at_end=False,
-            )
+        events = EventLog(clock=wall_time)
+        runner = await open_runner(
+            stack,
+            name=name,
+            address=self.machine.address,
+            transport=self._transport,
+            contacts=contacts,
+            disk=disk,
+            rng=self._rng,
+            policy=_POLICY,
+            limits=self._settings.limits,
+            events=events,
+            make_sources=lambda: self._sources(events),
+            make_reconciler=lambda: self._reconciler(events),
+            routes=self._settings.routes,
+            farewell=lambda membership, store: announce_exit(membership, store, lambda: False),
         )
-        with trio.move_on_after(_JOIN_SECONDS if contacts else 0):
-            await membership.wait_joined()
-        store = await stack.enter_async_context(
-            running_store(
-                membership,
-                limits=settings.limits,
-                path=disk / "store.db",
-                alone_seconds=ALONE_SECONDS if contacts else 0.0,
-                rng=rng,
-                is_of_node=True,
-            )
-        )
-        await stack.enter_async_context(announce_exit(membership, store, lambda: False))
-        table, events = DesiredTable(own_addresses=[machine.address]), EventLog(clock=wall_time)
-        table.node = str(membership.me.id)
-        runner = NodeRunner(
-            NodeParts(
-                membership=membership,
-                store=store,
-                sources=self._sources(events),
-                builder=DesiredStateBuilder(ClaimTable(), table, _POLICY),
-                monitor=await stack.enter_async_context(open_monitor(dice=rng)),
-                reconcilers={"": self._reconciler(events)},
-                events=events,
-                prober=Prober(table, routes=settings.routes, dice=rng),
-                clock=wall_time,
-            )
-        )
-        boot = str(machine.boots)
-        runner.controller.steering.own_boot = lambda: boot_entry(membership.me.epoch, boot)
-        runner.clocks = Clocks(membership, wall_time)
+        boot = str(self.machine.boots)
+        runner.controller.steering.own_boot = lambda: boot_entry(runner.membership.me.epoch, boot)
         return runner
 
     def _sources(self, events: EventLog) -> Sources:

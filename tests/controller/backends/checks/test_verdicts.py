@@ -32,11 +32,11 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.table.desired import DesiredTable
+from tests.controller.virtual_cluster import open_nodes
 from tests.support.controller import probing_host
 from tests.support.controller.command_checks import by_file
 from tests.support.controller.listed_sources import OWN, listed, runner, targets
 from tests.support.controller.lone_controller import THERE, Node
-from tests.support.controller.loopback_cluster import cluster
 from tests.support.controller.member_states import ALIVE, members, record
 from tests.support.controller.probing_host import steer
 from tests.support.controller.results_store import Store
@@ -373,7 +373,7 @@ async def test_a_primary_and_a_replica_vip_share_servers_through_a_failover(tmp_
 
     (tmp_path / "primary-10.0.0.5").touch()
     (tmp_path / "replica-10.0.0.6").touch()
-    async with cluster(2, tmp_path, drain_seconds=600) as hosts:
+    async with open_nodes(2, tmp_path, drain_seconds=600) as hosts:
         hosts[0].source.push(vips)
         await become({"10.0.0.5": 1}, {"10.0.0.5": 0, "10.0.0.6": 1})
         for host in hosts:
@@ -382,10 +382,10 @@ async def test_a_primary_and_a_replica_vip_share_servers_through_a_failover(tmp_
         await become({}, {"10.0.0.5": 1, "10.0.0.6": 1})
         (tmp_path / "replica-10.0.0.6").rename(tmp_path / "primary-10.0.0.6")
         await become({"10.0.0.6": 1}, {"10.0.0.5": 1, "10.0.0.6": 0})
-        assert hosts[1].node.monitor.known() == {}, "only a node whose source names a program runs it"
+        assert hosts[1].runner.monitor.known() == {}, "only a node whose source names a program runs it"
         hosts[0].source.push([replace(vip, settings=VIPSettings(check=HealthCheck(""))) for vip in vips])
         await become({"10.0.0.5": 1, "10.0.0.6": 1}, {"10.0.0.5": 1, "10.0.0.6": 1})
-        await until_async(lambda: not any(key.startswith("verdict/") for key in hosts[0].node.store.own()))
+        await until_async(lambda: not any(key.startswith("verdict/") for key in hosts[0].runner.store.own()))
 
 
 @pytest.mark.trio
@@ -394,9 +394,11 @@ async def test_a_node_ends_a_slow_start_without_any_news(tmp_path):
         return VIP(PRIMARY, [Backend(f"10.0.0.{n}", 80, 3) for n in numbers], VIPSettings("rr", slow_start_seconds=seconds))
 
     def has_slow_start(seconds):
-        return [resolution.vip.settings.slow_start_seconds for resolution in host.node.state.resolutions.values()] == [seconds]
+        return [resolution.vip.settings.slow_start_seconds for resolution in host.runner.state.resolutions.values()] == [
+            seconds
+        ]
 
-    async with cluster(1, tmp_path) as (host,):
+    async with open_nodes(1, tmp_path) as (host,):
         for seconds in (0, 3600):  # the first backend is in use before the VIP gets its slow start
             host.source.push([vip(seconds, 5)])
             await until_async(lambda: has_slow_start(seconds))  # noqa: B023 - awaited at once
