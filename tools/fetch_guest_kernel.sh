@@ -5,7 +5,17 @@ set -eu
 cd "$(dirname "$0")/.."
 into=$PWD/.cache/uml
 
-if [ "$into/linux.uml" -nt tests/support/guest_ptrace.c ] && [ -e "$into/source-version" ]; then exit 0; fi
+# The kernel calls the host through this library, which skips its waits on request, and makes its processes cheaper.
+build_library() {
+    cc -O2 -shared -fPIC -Wl,-z,now -o "$into/host_calls.new" $sources
+    mv "$into/host_calls.new" "$into/host_calls.so" # a guest may be running with the old one
+}
+sources="tests/support/guest/clock.c tests/support/guest/forks.c tests/support/guest/registers.c"
+
+if [ -e "$into/linux.uml" ] && [ -e "$into/host_calls.so" ]; then
+    [ -z "$(find $sources -newer "$into/host_calls.so")" ] || build_library
+    exit 0
+fi
 [ "$(uname -m)" = x86_64 ] && command -v apt-get >/dev/null && command -v linux.uml >/dev/null || exit 0
 
 printf 'set-up: fetching the guest kernel of Debian 13 (30 MB; into .cache, nothing is installed)\n' >&2
@@ -26,8 +36,8 @@ mkdir -p "$into"
 dpkg-deb --field "$scratch"/user-mode-linux_*.deb Built-Using | sed 's/.*linux (= \([^)]*\)).*/\1/' >"$into/source-version"
 cp -r "$scratch/unpacked/usr/lib/uml/modules" "$into"
 cp "$scratch"/unpacked/usr/lib/x86_64-linux-gnu/libc.so.6 "$scratch"/unpacked/usr/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2 "$into"
-cc -O2 -shared -fPIC -Wl,-z,now -o "$into/guest_ptrace.so" tests/support/guest_ptrace.c
-.venv/bin/patchelf --add-needed guest_ptrace.so "$scratch/unpacked/usr/bin/linux.uml"
+build_library
+.venv/bin/patchelf --add-needed host_calls.so "$scratch/unpacked/usr/bin/linux.uml"
 .venv/bin/patchelf --set-interpreter "$into/ld-linux-x86-64.so.2" --set-rpath "$into" \
     --output "$into/linux.new" "$scratch/unpacked/usr/bin/linux.uml"
 "$into/linux.new" --version >/dev/null

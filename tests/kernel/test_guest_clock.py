@@ -1,44 +1,56 @@
-"""The clock that support/guest_preload.c estimates, beside the kernel's."""
+"""The clock of a guest that skips its waits (support/guest/clock.c), beside the host's."""
 
-from __future__ import annotations
-
-import ctypes
-import os
+import socket
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from pyminuteman.testing.guest_init import FILES
+from tests.support.guest_clock import IS_IN_GUEST
+
 pytestmark = pytest.mark.kernel
 
-SYS_CLOCK_GETTIME = 228  # on x86-64, the only machine that the library is built for
+
+@pytest.fixture
+def host_time(request: pytest.FixtureRequest) -> Callable[[], float]:
+    if not IS_IN_GUEST or request.config.getoption("real_clock"):
+        pytest.skip("only user-mode-linux skips its waits, and only without --real-clock")
+
+    def read() -> float:
+        """The host stamps a file that is written in its directories, and the guest reads that stamp when it looks again."""
+        path = Path(FILES, "stamp")
+        path.unlink(missing_ok=True)
+        path.write_bytes(b"now")
+        return path.stat().st_mtime
+
+    return read
 
 
-def test_the_estimated_clock_is_never_ahead_never_goes_back_and_keeps_up() -> None:
-    if "guest_preload" not in Path(f"/proc/{os.getpid()}/maps").read_text():
-        pytest.skip("the library is preloaded in user-mode-linux only")
-    syscall, parts = ctypes.CDLL(None).syscall, (ctypes.c_long * 2)()
-
-    def of_the_kernel() -> int:
-        assert syscall(SYS_CLOCK_GETTIME, time.CLOCK_MONOTONIC, parts) == 0
-        return parts[0] * 10**9 + parts[1]
-
-    readings = [(of_the_kernel(), time.monotonic_ns(), of_the_kernel()) for _ in range(5000)]
-    estimates = [estimate for _, estimate, _ in readings]
-    assert all(estimate <= after for _, estimate, after in readings)
-    assert estimates == sorted(estimates)
-    lags = sorted(before - estimate for before, estimate, _ in readings)
-    assert lags[len(lags) // 2] < 200_000, "the median: a single reading may be interrupted"
+def test_a_quarter_of_an_hour_passes_in_a_moment(host_time: Callable[[], float]) -> None:
+    on_the_host, monotonic, wall = host_time(), time.monotonic(), time.time()
+    time.sleep(900)
+    assert time.monotonic() - monotonic >= 900
+    assert time.time() - wall == pytest.approx(time.monotonic() - monotonic, abs=1)
+    assert host_time() - on_the_host < 300
 
 
-def test_the_clock_does_not_go_back_from_one_process_to_another() -> None:
-    echo = "import sys, time\nfor _ in sys.stdin: print(time.monotonic_ns(), flush=True)"
-    with subprocess.Popen([sys.executable, "-c", echo], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as other:
-        assert other.stdin is not None
-        assert other.stdout is not None
-        for _ in range(1000):
-            before = time.monotonic_ns()
-            other.stdin.write(b"\n")
-            assert before < int(other.stdout.readline()) < time.monotonic_ns()
+@pytest.mark.real_clock
+def test_a_test_that_asks_for_the_real_clock_gets_it(host_time: Callable[[], float]) -> None:
+    on_the_host = host_time()
+    time.sleep(1)
+    assert host_time() - on_the_host > 0.9
+
+
+@pytest.mark.usefixtures("host_time")
+def test_no_time_is_skipped_while_another_process_computes() -> None:
+    """Otherwise the hour would be over before that process has answered."""
+    ours, theirs = socket.socketpair()
+    with ours, theirs, subprocess.Popen([sys.executable, "-Sc", "sum(range(10**7)); print('done')"], stdout=theirs):
+        ours.settimeout(3600)
+        began = time.monotonic()
+        assert ours.recv(4) == b"done"
+        assert time.monotonic() - began < 60

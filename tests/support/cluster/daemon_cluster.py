@@ -18,21 +18,21 @@ import json
 import os
 import queue
 import signal
-import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Any, Final, Self, cast
+from typing import IO, Any, Final, Self
 
 from pyminuteman._system.state_files import remove_spare
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.ipvs import IPVSTable, NetlinkBackend, Scope
-from tests.support.cluster import CHECKOUT
 from tests.support.cluster.cluster_namespaces import ClusterNamespaces
+from tests.support.cluster.starters import STARTERS, Starter
 
 _START_SECONDS: Final = 120.0
 _END_SECONDS: Final = 60.0
@@ -80,7 +80,7 @@ class DaemonCluster:
         self._codes: dict[int, int] = {}
         self._expected: set[int] = set()
         self._answers: queue.Queue[dict[str, Any] | None] = queue.Queue()
-        self._requests: IO[bytes] | None = None
+        self._starter: Starter | None = None
         self.namespaces = ClusterNamespaces(size, ipv6=ipv6)
         try:
             for node in range(size):
@@ -101,15 +101,15 @@ class DaemonCluster:
 
     def close(self) -> None:
         """Kill the daemons and delete their namespaces. Idempotent."""
-        if self._requests is not None and not self._requests.closed:
-            self._requests.close()
-            try:
-                self._starter.wait(_END_SECONDS)
-            except subprocess.TimeoutExpired:
-                self._starter.kill()  # what it started dies with it
-                self._starter.wait()
+        if self._starter is not None:
+            with suppress(BrokenPipeError):  # it has ended, and its daemons with it
+                self._request(clear=True)
+            starter, self._starter = self._starter, None
             self._reader.join(_END_SECONDS)
-            cast("IO[bytes]", self._starter.stdout).close()
+            if self._reader.is_alive():
+                starter.kill()  # what it started dies with it
+                self._reader.join(_END_SECONDS)
+            STARTERS.give_back(starter)
         self.namespaces.close()
         for node in range(self.size):
             remove_spare(self.directory(node))  # a killed daemon leaves it in /run
@@ -262,20 +262,19 @@ group = ""
 """
 
     def _launch_starter(self, command: Sequence[str]) -> None:
-        self._starter = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=CHECKOUT)
-        self._requests, answers = cast("IO[bytes]", self._starter.stdin), cast("IO[bytes]", self._starter.stdout)
-        self._reader = threading.Thread(target=self._read, args=(answers,), name="warm-starter", daemon=True)
+        self._starter = STARTERS.take(command)
+        self._reader = threading.Thread(target=self._read, args=(self._starter.stdout,), name="warm-starter", daemon=True)
         self._reader.start()
+        self._request(hello=True)
 
     def _request(self, **fields: Any) -> None:
-        assert self._requests is not None  # for the type checker: set by the constructor
-        self._requests.write(json.dumps(fields).encode() + b"\n")
-        self._requests.flush()
+        os.write(self._starter.stdin.fileno(), json.dumps(fields).encode() + b"\n")
 
     def _read(self, answers: IO[bytes]) -> None:
-        with answers:
-            for line in answers:
-                self._answers.put(json.loads(line))
+        for answer in map(json.loads, answers):
+            if "cleared" in answer:
+                break
+            self._answers.put(answer)
         self._answers.put(None)
 
     def _handle_pending(self) -> None:

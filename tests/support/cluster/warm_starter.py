@@ -1,14 +1,15 @@
-"""Starts daemons by forking a preloaded process: 0.15 s each in a guest kernel, against 0.8 s for a new interpreter.
+"""Starts daemons by forking a preloaded process, which saves each of them its imports.
 
 Run as `python -m tests.support.cluster.warm_starter`, it reads JSON lines on standard input and replies on standard
 output; :class:`tests.support.cluster.daemon_cluster.DaemonCluster` is its client. It has one thread, so forking it is safe, and
 it is the parent of what it starts, so a process id that it signals cannot have been reused. When its standard input ends it
 kills them all.
 
+    {"hello": true}                     {"ready": true}
     {"start": "n0", "netns": "/run/netns/x", "log": "/tmp/n0/log", "words": ["run", "--config", "/tmp/n0/config.toml"]}
-    {"signal": "n0", "number": 9}
-
-    {"started": "n0", "pid": 4711}      {"ended": "n0", "code": -9}
+                                        {"started": "n0", "pid": 4711}
+    {"signal": "n0", "number": 9}       {"ended": "n0", "code": -9}
+    {"clear": true}                     {"cleared": true}, when it has killed them all
 """
 
 from __future__ import annotations
@@ -21,11 +22,14 @@ import signal
 import sys
 from typing import Any, Final, NoReturn
 
+from pyminuteman._system.libc import libc
 from pyminuteman.daemon.imports import loading
 from pyminuteman.host.netns.namespaces import enter
 from pyminuteman.testing.processes import die_with_parent
 
 _READ_BYTES: Final = 1 << 16
+_COPIES_MAX: Final = 6
+"""Further daemons share the starter's memory, so that a large cluster fits into its guest."""
 
 
 def main() -> int:
@@ -58,7 +62,6 @@ class _Starter:
         signal.set_wakeup_fd(self._wakeup_write)
 
     def run(self) -> int:
-        self._reply(ready=True)
         partial = b""
         with selectors.DefaultSelector() as selector:
             selector.register(0, selectors.EVENT_READ)
@@ -78,11 +81,17 @@ class _Starter:
                         self._handle(json.loads(line))
 
     def _handle(self, request: dict[str, Any]) -> None:
-        if "start" in request:
+        if "hello" in request:
+            self._reply(ready=True)
+        elif "clear" in request:
+            self._kill_all()
+            os.unshare(os.CLONE_NEWNET)  # It may outlive the test, whose network it must not keep.
+            self._reply(cleared=True)
+        elif "start" in request:
             parent = os.getpid()
             pid = os.fork()
             if pid == 0:
-                _run_daemon(parent, request)
+                _run_daemon(parent, request, copies_memory=len(self._pids) < _COPIES_MAX)
             self._pids[request["start"]] = pid
             self._reply(started=request["start"], pid=pid)
         elif request["signal"] in self._pids:
@@ -100,17 +109,20 @@ class _Starter:
             os.kill(pid, signal.SIGKILL)
         for pid in self._pids.values():
             os.waitpid(pid, 0)
+        self._pids.clear()
 
     def _reply(self, **fields: object) -> None:
         sys.stdout.write(json.dumps(fields) + "\n")
         sys.stdout.flush()
 
 
-def _run_daemon(parent: int, request: dict[str, Any]) -> NoReturn:
+def _run_daemon(parent: int, request: dict[str, Any], *, copies_memory: bool) -> NoReturn:
     """Run the daemon in a forked child, in the requested namespace, without the parent's descriptors and handlers."""
     code = 1
     try:
         die_with_parent(parent)
+        if copies_memory and hasattr(libc(), "copy_inherited_memory"):  # only the tests' guests have it: see guest/preload.c
+            libc().copy_inherited_memory()
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         log = os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
