@@ -52,7 +52,6 @@ def example_of(kind: type[BaseException]) -> BaseException:
     )
 
 
-@pytest.mark.heavy
 def test_every_error_survives_pickling_and_copying() -> None:
     kinds = error_classes()
     assert len(kinds) > 60

@@ -68,8 +68,7 @@ def test_other_import_errors_pass_unchanged() -> None:
         import_module("nowhere")
 
 
-@pytest.mark.heavy
-@pytest.mark.slow
+@pytest.mark.concurrent
 @pytest.mark.parametrize("hidden", EXTRAS["daemon"])
 def test_all_that_needs_a_hidden_module_names_an_extra_that_has_it(hidden: str, tmp_path: Path) -> None:
     kubeconfig = tmp_path / "config"

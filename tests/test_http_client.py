@@ -400,7 +400,6 @@ async def test_a_body_that_is_left_in_the_middle_is_left_for_good() -> None:
         assert server.connections == 5
 
 
-@pytest.mark.heavy
 @pytest.mark.trio
 async def test_concurrent_requests_are_not_limited(steady_clock: SteadyClock) -> None:
     del steady_clock

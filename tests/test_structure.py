@@ -5,13 +5,11 @@ from __future__ import annotations
 import ast
 import re
 import tokenize
-from itertools import chain
 from pathlib import Path
 
 import pytest
 
-from tests import tiers
-from tests.conftest import LONGEST, ROOT
+from tests.conftest import ROOT
 
 PACKAGE = ROOT / "pyminuteman"
 IMPURE = (
@@ -101,22 +99,6 @@ def test_no_test_module_imports_another() -> None:
     imported = re.compile(r"^\s*(?:from|import) tests\b[\w.]*(?:\.| import )test_", re.MULTILINE)
     modules = (ROOT / "tests").rglob("*.py")
     assert [str(path.relative_to(ROOT)) for path in modules if imported.search(path.read_text())] == []
-
-
-def test_every_path_that_chooses_a_tier_matches_a_test() -> None:
-    """Otherwise a test that moves would change its tier unnoticed."""
-    files = [str(path.relative_to(ROOT / "tests")) for path in (ROOT / "tests").rglob("test_*.py")]
-    lists = (
-        tiers.SLOW,
-        tiers.QUICK_LOOPS,
-        tiers.HEAVY,
-        tiers.FOR_COVERAGE,
-        tiers.COMPACT_KERNEL_SET,
-        tiers.LENGTHY,
-        tiers.BATCH,
-    )
-    prefixes = chain(*lists, *tiers.LONG.values(), tiers.DETERMINISTIC, tiers.REAL_SIDES, LONGEST)
-    assert [prefix for prefix in prefixes if not any(file.startswith(prefix) for file in files)] == []
 
 
 def test_most_decisions_are_pure() -> None:

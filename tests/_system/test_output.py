@@ -16,6 +16,8 @@ import trio
 from pyminuteman._system.output import QueuedOutput
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.concurrent
+
 PROGRAM = """
 import logging, signal, sys, threading, warnings
 import trio
@@ -56,7 +58,6 @@ def dropped_when_all_is_written(told: Path) -> int:
     return int(told.read_text().split()[0])
 
 
-@pytest.mark.heavy
 def test_a_reader_that_hangs_holds_up_neither_the_loop_nor_the_end(tmp_path: Path) -> None:
     for hanging in ("stderr", "stdout"):
         told = tmp_path / hanging
@@ -71,7 +72,6 @@ def test_a_reader_that_hangs_holds_up_neither_the_loop_nor_the_end(tmp_path: Pat
             process.communicate()
 
 
-@pytest.mark.heavy
 def test_dropped_lines_are_reported_when_the_reader_resumes(tmp_path: Path) -> None:
     process = begin(50_000, tmp_path / "told", stderr=subprocess.PIPE, stdout=subprocess.DEVNULL)
     try:
@@ -92,7 +92,6 @@ def test_dropped_lines_are_reported_when_the_reader_resumes(tmp_path: Path) -> N
     assert lines[0].endswith("before the loop, with 1 thread")
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("blocking", [True, False])
 def test_a_reader_that_reads_gets_every_line_in_order(tmp_path: Path, *, blocking: bool) -> None:
     reading, writing = os.pipe()

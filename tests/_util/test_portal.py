@@ -87,8 +87,7 @@ except asyncio.CancelledError:
 CODES = {"ctrl-c": 130, "exit": 3, "error": 4, "cancel": 5}
 
 
-@pytest.mark.heavy
-@pytest.mark.slow
+@pytest.mark.concurrent
 @pytest.mark.trio
 @pytest.mark.parametrize("what", ["node", "membership"])
 @pytest.mark.parametrize(
@@ -146,15 +145,13 @@ except KeyboardInterrupt:
 """
 
 
-@pytest.mark.heavy
-@pytest.mark.slow
+@pytest.mark.concurrent
 def test_ctrl_c_ends_an_idle_asyncio_program_even_if_it_does_not_interrupt_the_main_thread():
     done = subprocess.run([sys.executable, "-c", SIGNAL_THAT_WAKES_NOBODY], capture_output=True, check=False, timeout=120)
     assert (done.stderr, done.returncode) == (b"", 130)
 
 
-@pytest.mark.heavy
-@pytest.mark.slow
+@pytest.mark.concurrent
 @pytest.mark.parametrize(
     "program",
     [
@@ -383,7 +380,6 @@ def test_a_node_works_under_asyncio_with_a_source_that_is_pushed_from_there():
     asyncio.run(main())
 
 
-@pytest.mark.heavy
 def test_of_concurrent_calls_under_asyncio_the_last_one_counts():
     kernel = FakeKernel()
 

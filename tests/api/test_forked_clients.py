@@ -39,8 +39,7 @@ assert next(events)["kind"] == "drained"
 """
 
 
-@pytest.mark.heavy
-@pytest.mark.slow
+@pytest.mark.concurrent
 @pytest.mark.parametrize("fork", ["with hooks", "in C, as uWSGI does"])
 def test_a_child_neither_uses_nor_closes_the_connections_of_its_parent(tmp_path: Path, fork: str) -> None:
     running = Running(tmp_path / "api.sock")

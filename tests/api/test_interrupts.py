@@ -39,7 +39,7 @@ from tests.support.interruptions import (
 from tests.support.waiting import until
 
 # Nothing can close a socket that an interrupt takes away as it is returned. Python does, and warns.
-pytestmark = [pytest.mark.heavy, pytest.mark.filterwarnings("ignore::ResourceWarning")]
+pytestmark = [pytest.mark.concurrent, pytest.mark.filterwarnings("ignore::ResourceWarning")]
 
 WEB = VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.1", 80)])
 CALLS: dict[str, Callable[[Any], Any]] = {

@@ -43,7 +43,6 @@ def reasons(running: Running) -> list[int]:
     return sorted(int(change[-1]) for change in running.double.done)
 
 
-@pytest.mark.heavy
 @each_loop
 def test_one_client_stays_within_the_limits_beside_its_streams(loop: str, running: Running) -> None:
     async def main() -> None:
@@ -58,7 +57,6 @@ def test_one_client_stays_within_the_limits_beside_its_streams(loop: str, runnin
     assert running.api.metrics()["requests_total"] == 117
 
 
-@pytest.mark.heavy
 @each_loop
 def test_several_clients_make_each_change_once(loop: str, small: Running) -> None:
     async def drain(client: AsyncDaemonClient, number: int) -> None:

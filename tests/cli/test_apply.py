@@ -287,7 +287,6 @@ def test_import_reports_failures_by_line(cli: Any) -> None:
     assert "failed: standard input: line 3: -a -t 11.0.0.9:80 -r 10.0.0.9:80 -m -w 1: Invalid argument" in failed.stderr
 
 
-@pytest.mark.heavy
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=25)
 @given(table=tables())
 def test_every_table_survives_export_and_import(cli: Any, table: dict[Service, tuple[Destination, ...]]) -> None:

@@ -20,7 +20,6 @@ from tests.support.strategies import tables
 Table = dict[Service, tuple[Destination, ...]]
 
 
-@pytest.mark.heavy
 @given(table=tables())
 def test_json_round_trip(table: Table) -> None:
     text = json.dumps({"version": 1, "service": list(to_plain(table.items()))})
@@ -29,14 +28,12 @@ def test_json_round_trip(table: Table) -> None:
     assert again.scope == ()
 
 
-@pytest.mark.heavy
 @given(table=tables())
 def test_toml_round_trip(table: Table) -> None:
     text = format_toml(list(to_plain(table.items())))
     assert from_plain(tomllib.loads(text)).services == table
 
 
-@pytest.mark.heavy
 @given(table=tables())
 def test_only_known_keys_are_written(table: Table) -> None:
     for service in to_plain(Snapshot.of(table).items()):

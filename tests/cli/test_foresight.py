@@ -28,13 +28,11 @@ def check(tmp_path, vips, bind="127.0.0.1", *, code=0, words=()):
     return done
 
 
-@pytest.mark.heavy
 def test_all_is_well_only_without_a_warning(tmp_path):
     done = check(tmp_path, VIP.format("11.0.0.1", "10.0.0.5"))
     assert (done.stderr, ": all is well (" in done.stdout) == ("", True)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("vips", "words"),
     [
@@ -62,7 +60,6 @@ def test_a_name_that_does_not_resolve_is_a_warning_and_hides_no_mistake(tmp_path
     assert (done.exit_code, "typo cannot be looked up" in done.stderr) == (code, True)
 
 
-@pytest.mark.heavy
 def test_a_mistake_fails_the_check_with_json_too(tmp_path):
     done = check(tmp_path, VIP.format("10.200.0.1", "10.0.0.5"), code=78, words=("-o", "json"))
     assert "10.200.0.1" in json.loads(done.stdout)["remarks"][0]["text"]
@@ -77,7 +74,6 @@ def test_an_ignored_file_is_only_a_warning(tmp_path, monkeypatch):
     assert (done.exit_code, "web.toml.new: this file is ignored" in done.stderr) == (0, True)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("vips", "bind", "words"),
     [
@@ -92,7 +88,6 @@ def test_what_can_be_known_before_the_start_is_a_warning(tmp_path, vips, bind, w
     assert ": valid, with " in done.stdout
 
 
-@pytest.mark.heavy
 def test_a_missing_program_of_a_check_is_reported_wherever_it_is_named(tmp_path):
     (tmp_path / "vips.toml").write_text(VIP.format("11.0.0.1", "10.0.0.5") + 'check = "exec:/no/vip"\n')
     (tmp_path / "c.toml").write_text(
@@ -105,7 +100,6 @@ def test_a_missing_program_of_a_check_is_reported_wherever_it_is_named(tmp_path)
         assert f"{key}: command '/no/{program}' is not an executable program" in said
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("draft", "code", "words"),
     [

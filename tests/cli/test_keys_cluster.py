@@ -23,6 +23,8 @@ from tests.api.double import DEAD, ME, OTHER
 from tests.api.running import Running
 from tests.cli.conftest import Console
 
+pytestmark = pytest.mark.concurrent
+
 OLD, NEW = Key(b"a" * 32), Key(b"b" * 32)
 NODES = {ME: "one", OTHER: "two", DEAD: "three"}
 # In place of ssh: the command beside this interpreter, on the key file of that node.
@@ -183,7 +185,6 @@ def test_the_file_of_another_cluster_is_not_compared(keys: Any, cluster: Cluster
     assert load_key_file(other)[0] == NEW
 
 
-@pytest.mark.heavy
 def test_a_rotation_of_the_whole_cluster(keys: Any, cluster: Cluster) -> None:
     said = keys("rotate").stderr
     (new,) = load_key_file(cluster.file)
@@ -204,7 +205,6 @@ def test_an_unreachable_node_stops_rotation_before_any_change(keys: Any, cluster
     assert cluster.all_hold([OLD])
 
 
-@pytest.mark.heavy
 def test_an_interrupted_rotation_can_be_resumed(keys: Any, cli: Console, cluster: Cluster) -> None:
     cluster.write(OLD, NEW, nodes=("one", "three"))
     assert "an earlier rotation has not finished" in keys("rotate", expect=exit_codes.FAILED).stderr
@@ -222,7 +222,6 @@ def test_an_interrupted_rotation_can_be_resumed(keys: Any, cli: Console, cluster
     assert cluster.all_hold([NEW])
 
 
-@pytest.mark.heavy
 def test_a_node_that_is_away_is_named_and_may_be_left_out(keys: Any, cluster: Cluster) -> None:
     cluster.become("three", MemberStatus.DOWN)
     said = keys("rotate", expect=exit_codes.FAILED).stderr
@@ -242,7 +241,6 @@ def test_a_via_with_an_open_quote_is_a_usage_error(cli: Console, cluster: Cluste
     assert "--via: No closing quotation" in cli(*words, group="keys", expect=2).stderr
 
 
-@pytest.mark.heavy
 def test_a_rotation_dry_run_changes_nothing(keys: Any, cluster: Cluster) -> None:
     assert "3 nodes can be reached" in keys("rotate", "--dry-run").stderr
     assert cluster.all_hold([OLD])

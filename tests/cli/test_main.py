@@ -113,7 +113,6 @@ def test_what_resembles_no_verb_has_no_hint(capsys: pytest.CaptureFixture[str]) 
     assert "Did you mean" not in capsys.readouterr().err
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("unbuffered", ["-u", "-q"])
 def test_broken_pipe_is_silent(tmp_path: Path, unbuffered: str) -> None:
     rules = "-A -f 1\n" + "".join(f"-a -f 1 -r 10.{n // 250}.{n % 250}.1\n" for n in range(20000))
@@ -132,7 +131,6 @@ root.main(["ipvs", "plan", "-"], obj=Application(open_backend=lambda _: FakeKern
     assert (done.stdout, done.stderr, done.returncode) == ("-A -f 1 -s wlc\n", scope, 141)
 
 
-@pytest.mark.heavy
 def test_closed_and_narrow_output() -> None:
     env = {**os.environ, "PYTHONIOENCODING": "ascii", "LC_ALL": "C"}
     done = run("ipvs", "plan", "/nonexistent/\udce9é", env=env)

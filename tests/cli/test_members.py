@@ -22,6 +22,8 @@ from tests.support.members import COMMAND, NodeProcess
 from tests.support.tools import needs, root
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.concurrent
+
 Start = Callable[..., NodeProcess]
 
 PATIENT_MAIN = f"""
@@ -67,7 +69,6 @@ def rss_mb(node: NodeProcess) -> float:
     return int(found[1]) / 1024
 
 
-@pytest.mark.heavy
 def test_a_node_prints_its_own_up_event_and_its_state(start: Start) -> None:
     before = time.time_ns()
     one = start("--name", "one")
@@ -94,7 +95,7 @@ def test_a_node_prints_its_own_up_event_and_its_state(start: Start) -> None:
     assert one.talk == two.talk == ""
 
 
-@pytest.mark.long
+@pytest.mark.quiet
 def test_a_killed_node_is_suspect_then_down(start: Start) -> None:
     one = start("--name", "one", usual_timeouts=True)
     two, three = (start("--name", name, contact=one, usual_timeouts=True) for name in ("two", "three"))
@@ -107,7 +108,6 @@ def test_a_killed_node_is_suspect_then_down(start: Start) -> None:
     one.wait_state(lambda state: state["members"][three.id]["status"] == "down")
 
 
-@pytest.mark.heavy
 def test_two_nodes_with_one_name(start: Start) -> None:
     one = start("--name", "twin")
     two = start("--name", "twin", contact=one)
@@ -116,7 +116,6 @@ def test_two_nodes_with_one_name(start: Start) -> None:
     assert "twin" in conflict["reason"]
 
 
-@pytest.mark.heavy
 def test_members_run_text_output(start: Start) -> None:
     one = start("--name", "one")
     command = [sys.executable, "-m", "pyminuteman", "members", "run", "--name", "two", "--bind", "127.0.0.1:0"]
@@ -133,7 +132,6 @@ def test_members_run_text_output(start: Start) -> None:
     assert re.match(r"minuteman: two \([0-9a-f]{32}\) in cluster minuteman, epoch \d+, no keys; reached at 127", talk)
 
 
-@pytest.mark.heavy
 def test_the_state_directory(start: Start, tmp_path: Path) -> None:
     directory = str(tmp_path / "state")
     one = start("--state-dir", directory)
@@ -150,7 +148,6 @@ def wait_talk(node: NodeProcess, text: str) -> None:
     until(lambda: text in node.talk, lambda: f"{text!r} in {node.talk!r}")
 
 
-@pytest.mark.heavy
 def test_keys_are_read_again_and_rotated(start: Start, tmp_path: Path) -> None:
     old, new = Key.generate(), Key.generate()
     paths = [tmp_path / "one", tmp_path / "two"]
@@ -203,7 +200,6 @@ def test_keys_are_read_again_and_rotated(start: Start, tmp_path: Path) -> None:
     stranger.end()
 
 
-@pytest.mark.heavy
 def test_a_reader_that_goes_away_ends_the_node_in_good_order(start: Start) -> None:
     one = start("--name", "one")
     read, write = os.pipe()
@@ -228,7 +224,6 @@ def fill(node: NodeProcess, write: int) -> None:
     os.close(write)
 
 
-@pytest.mark.heavy
 def test_a_reader_may_go_away_in_the_middle_of_a_line(start: Start) -> None:
     one = start("--name", "one")
     read, write = os.pipe()
@@ -240,7 +235,6 @@ def test_a_reader_may_go_away_in_the_middle_of_a_line(start: Start) -> None:
     one.wait_event("left", up["node"])
 
 
-@pytest.mark.heavy
 def test_a_reader_that_sleeps_does_not_stop_the_node(start: Start) -> None:
     one = start("--name", "one")
     read, write = os.pipe()
@@ -259,7 +253,6 @@ def test_a_reader_that_sleeps_does_not_stop_the_node(start: Start) -> None:
         assert two.process.wait(PATIENCE_SECONDS) == 0
 
 
-@pytest.mark.heavy
 def test_a_second_signal_stops_the_node_at_once(start: Start) -> None:
     one = start()
     one.process.send_signal(signal.SIGSTOP)  # or it could exit between the two signals
@@ -270,7 +263,6 @@ def test_a_second_signal_stops_the_node_at_once(start: Start) -> None:
     assert one.process.wait(PATIENCE_SECONDS) == 130
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("options", "code", "words"),
     [
@@ -305,7 +297,6 @@ def test_usage_errors_show_the_accepted_forms(options: list[str], code: int, wor
     assert "\x1b" not in done.stderr
 
 
-@pytest.mark.heavy
 def test_a_taken_port(start: Start) -> None:
     one = start()
     done = run("--bind", one.me["address"])
@@ -334,7 +325,7 @@ def test_real_time_priority_refused() -> None:
     assert "granted=False, reason='not permitted" in done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.quiet
 def test_a_node_has_a_small_footprint(start: Start) -> None:
     one = start(usual_timeouts=True)
     two = start(contact=one)

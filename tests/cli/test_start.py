@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.concurrent
+
 CONFIG = """
 [node]
 bind = "127.0.0.1:0"
@@ -32,7 +34,6 @@ BEING = {
 }
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("words", "code", "loaded", "spared"),
     [

@@ -15,6 +15,8 @@ from pyminuteman.sources.document import parse_document
 from tests.support.cli.vip_files import OLD, Vips
 from tests.support.waiting import until_async
 
+pytestmark = pytest.mark.concurrent
+
 EXAMPLES = Path(__file__).parents[2] / "examples" / "vips.d"
 WEB = """
 [[vip]]

@@ -12,6 +12,8 @@ from tests.sources.support import Resolver
 from tests.support.cli.vip_files import OLD, Vips
 from tests.support.waiting import until_async
 
+pytestmark = pytest.mark.concurrent
+
 
 @pytest.fixture
 def vips(cli):

@@ -12,8 +12,8 @@ from pyminuteman.ipvs import NetlinkBackend, Operation, Plan, TableBackend
 from pyminuteman.testing.fake_kernel import FakeKernel
 from tests.support.puppet import PuppetKernel
 
-KERNEL = pytest.param("kernel", marks=pytest.mark.kernel)
-BOTH_KERNELS = pytest.param("kernel", marks=[pytest.mark.kernel, pytest.mark.second_kernel])
+KERNEL = pytest.param("kernel", marks=[pytest.mark.kernel, pytest.mark.only_ipvs])
+BOTH_KERNELS = pytest.param("kernel", marks=[*KERNEL.marks, pytest.mark.second_kernel])
 
 
 @dataclass

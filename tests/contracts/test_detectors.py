@@ -29,6 +29,8 @@ from pyminuteman.membership.security.native_lane import ffi, lib
 from tests.membership.support import START, make_endpoint, make_peer, seeded
 from tests.support.messages import node_id
 
+pytestmark = pytest.mark.concurrent
+
 CONFIG = replace(MembershipConfig(), heartbeat_jitter=0.0)
 """Without jitter, the one thing that is drawn: else both would have to draw the same."""
 INTERVAL = CONFIG.heartbeat_interval_seconds
@@ -236,7 +238,6 @@ _BEGIN: Moment = (0.0, [("watch", number) for number in range(1, 6)])
 _QUIET: list[Moment] = [(0.01, [])] * 60
 
 
-@pytest.mark.heavy
 @settings(max_examples=300)
 @given(st.lists(_moment, max_size=60))
 @example(_QUIET)

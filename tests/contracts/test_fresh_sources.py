@@ -176,7 +176,6 @@ async def test_a_server_that_is_filled_anew_up_to_the_same_version_is_read_again
         await read.is_good()
 
 
-@pytest.mark.heavy
 @every_registry
 @on_virtual_clock
 async def test_a_restart_of_the_registry_takes_no_backend_out_on_either_host(kind, tmp_path) -> None:
@@ -303,7 +302,6 @@ async def test_a_new_document_with_the_old_etag_arrives_within_five_minutes(tmp_
         assert sum("if-none-match" not in request.headers for request in read.requests) == 2
 
 
-@pytest.mark.heavy
 @every_registry
 @on_virtual_clock
 async def test_an_idle_source_makes_few_requests(kind, tmp_path) -> None:

@@ -6,7 +6,6 @@ import errno
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -138,7 +137,6 @@ _heard = st.tuples(
 _event = st.one_of(_heard, _heard, _heard, st.tuples(st.just("own"), st.sampled_from([3, 1000])))
 
 
-@pytest.mark.heavy
 @settings(max_examples=200)
 @given(st.lists(st.tuples(st.sampled_from([0.0, 0.001, 0.004, 0.02, 0.15]), _event, st.booleans()), max_size=40))
 @example([(0.0, ("own", 3), False), (0.15, ("own", 1000), False)])

@@ -94,7 +94,6 @@ def assert_still_works(table: IPVSTable, desired: dict[Service, tuple[Destinatio
     assert table.snapshot() == Snapshot.of(desired)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("name", "drain"),
     [*((name, None) for name in CALLS), ("converge", DrainPolicy()), ("remove_destination", DrainPolicy())],
@@ -110,7 +109,6 @@ def test_after_ctrl_c_at_any_point_the_next_call_is_right(open_backend: Opener, 
     at_every_point(attempt, step=step_for(open_backend))
 
 
-@pytest.mark.heavy
 def test_no_point_of_a_converge_falsifies_the_cache() -> None:
     def attempt(point: int) -> bool:
         with opened(FakeKernel) as table:
@@ -121,7 +119,6 @@ def test_no_point_of_a_converge_falsifies_the_cache() -> None:
     at_every_point(attempt)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("name", ["converge", "statistics", "set_destination"])
 def test_a_signal_handler_may_close_or_call_at_any_point(open_backend: Opener, name: str) -> None:
     with opened(open_backend) as table:
@@ -153,7 +150,6 @@ def test_a_signal_handler_may_close_or_call_at_any_point(open_backend: Opener, n
     at_every_point(attempt, step=step_for(open_backend))
 
 
-@pytest.mark.heavy
 def test_ctrl_c_at_any_point_of_closing_frees_nothing_twice(open_backend: Opener) -> None:
     def attempt(point: int) -> bool:
         table = opened(open_backend)
@@ -167,6 +163,7 @@ def test_ctrl_c_at_any_point_of_closing_frees_nothing_twice(open_backend: Opener
 
 
 @pytest.mark.kernel
+@pytest.mark.only_ipvs
 @pytest.mark.second_kernel
 @pytest.mark.filterwarnings("ignore::ResourceWarning")  # the program never gets the table, and so cannot close it
 def test_ctrl_c_at_any_point_of_opening_leaves_no_descriptor() -> None:
@@ -174,7 +171,6 @@ def test_ctrl_c_at_any_point_of_opening_leaves_no_descriptor() -> None:
         at_every_point(lambda point: interrupted_at(point, lambda: IPVSTable(scope=ELEVEN).close()))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("shares", ["table", "backend"])
 def test_threads_take_turns_while_real_signals_arrive(open_backend: Opener, shares: str) -> None:
     backend = open_backend()
@@ -196,7 +192,6 @@ def test_threads_take_turns_while_real_signals_arrive(open_backend: Opener, shar
         under_signals(write, count=40, after_each=write)
 
 
-@pytest.mark.heavy
 def test_a_real_signal_closes_the_table_under_its_threads(open_backend: Opener) -> None:
     def read(table: IPVSTable) -> None:
         try:

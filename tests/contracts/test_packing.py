@@ -23,7 +23,6 @@ def puppet() -> Iterator[NetlinkBackend]:
     kernel.close()
 
 
-@pytest.mark.heavy
 @given(table=tables())
 def test_a_table_is_packed_alike(puppet: NetlinkBackend, table: dict) -> None:
     packed = puppet.pack(list(table), list(table.values()))

@@ -102,7 +102,10 @@ async def gossip() -> AsyncIterator[Nodes]:
 ENGINES: dict[str, Engine] = {"gossip": gossip, "etcd": partial(etcd_nodes, limits=LIMITS)}
 
 pytestmark = pytest.mark.trio
-engines = pytest.mark.parametrize("engine", ENGINES.values(), ids=ENGINES)
+engines = pytest.mark.parametrize(
+    "engine",
+    [pytest.param(engine, id=name, marks=() if name == "gossip" else pytest.mark.servers) for name, engine in ENGINES.items()],
+)
 
 
 @asynccontextmanager

@@ -333,14 +333,12 @@ def test_flush_removes_everything(subject: Subject) -> None:
 # The difference
 
 
-@pytest.mark.heavy
 @given(before=tables(), after=tables())
 def test_the_backends_diff_matches_the_reference_diff(double: Subject, before: dict, after: dict) -> None:
     current, wanted = Snapshot.of(before), Snapshot.of(after)
     assert double.backend.diff(current, wanted) == diff(current, wanted, scope=Scope.everything())
 
 
-@pytest.mark.heavy
 @given(table=tables())
 def test_equal_tables_have_no_difference(double: Subject, table: dict) -> None:
     assert not double.backend.diff(Snapshot.of(table), Snapshot.of(dict(reversed(table.items()))))

@@ -221,7 +221,6 @@ def test_backends_here_lists_only_tcp_backends() -> None:
     assert list(node.controller.steering.checks()) == [BackendKey(HERE, 8080)]
 
 
-@pytest.mark.heavy
 def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
     rng, node = seeded("changes", 1), Node()
     third = NodeId(b"\3" * 16)

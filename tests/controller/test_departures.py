@@ -63,7 +63,6 @@ async def test_a_member_that_was_saved_without_a_name_is_forgotten_by_its_id(tmp
         assert not two.runner.state.services
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_power_cut_seconds_after_a_join_loses_no_member(tmp_path: Path) -> None:
     async with hosts(3, tmp_path / "before") as (cluster, nodes):
@@ -75,7 +74,6 @@ async def test_a_power_cut_seconds_after_a_join_loses_no_member(tmp_path: Path) 
         assert await listed(await restarted(cluster, two)) == ["n1 down", "n3 alive"]
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_reinstalled_host_takes_its_place_and_its_drain_and_no_vip_is_lost(tmp_path: Path) -> None:
     async with hosts(2, tmp_path) as (cluster, (old, two)):
@@ -110,7 +108,6 @@ async def test_only_a_node_that_may_return_keeps_its_shared_values(tmp_path: Pat
         assert {key.name for key in one.runner.store.shared()} == others | kept[end]
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_node_that_missed_a_goodbye_does_not_call_that_member_down(tmp_path: Path) -> None:
     async with hosts(3, tmp_path) as (cluster, (_, two, three)):

@@ -72,7 +72,6 @@ async def test_a_name_that_answers_with_healthy_servers_in_turn_refuses_nobody(t
         assert used == {5, 6, 7}
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("files", [1, 2])
 @on_virtual_clock
 async def test_a_name_that_has_moved_gives_one_writer_at_a_time_although_both_pass(tmp_path, resolver, files) -> None:
@@ -93,7 +92,6 @@ async def test_a_new_address_that_fails_gets_nothing_and_the_former_one_does_not
         assert phases(await watch(cluster, 10)) == [set()]
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_long_rise_does_not_keep_the_former_address_for_long(tmp_path, resolver) -> None:
     async with serving(tmp_path, '{ kind = "tcp", rise = 30 }') as cluster:
@@ -112,7 +110,6 @@ async def test_the_former_address_loses_its_connections_as_soon_as_the_new_one_i
         assert [set(node.kernel.weights()) for node in cluster.nodes] == [{6}, {6}]
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_new_address_that_has_failed_needs_its_whole_rise(tmp_path, resolver) -> None:
     async with serving(tmp_path, '{ kind = "tcp", rise = 3, interval = "10s" }') as cluster:

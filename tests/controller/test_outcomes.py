@@ -322,7 +322,6 @@ READINGS = st.lists(
 )
 
 
-@pytest.mark.heavy
 @given(READINGS, st.randoms(use_true_random=False))
 def test_the_order_of_the_lines_does_not_matter(readings: list[list[Connection]], rng: object) -> None:
     one, other = Outcomes(), Outcomes()
@@ -332,7 +331,6 @@ def test_the_order_of_the_lines_does_not_matter(readings: list[list[Connection]]
         assert one.observe(connections, {}, now * 20.0) == other.observe(mixed, {}, now * 20.0)
 
 
-@pytest.mark.heavy
 @given(READINGS, st.integers(1, 6), st.integers(1, 2))
 def test_counters_only_rise_and_memory_is_bounded(readings: list[list[Connection]], most: int, backends: int) -> None:
     tracker, before = Outcomes(connections_max=most, backends_max=backends), (0, 0, 0)

@@ -31,7 +31,7 @@ async def awaited(node):
     return drain_progress(node.runner)[node.id].unknown
 
 
-@pytest.mark.parametrize(("how", "is_drained"), [("crash", True), pytest.param("shutdown", False, marks=pytest.mark.heavy)])
+@pytest.mark.parametrize(("how", "is_drained"), [("crash", True), ("shutdown", False)])
 @on_virtual_clock
 async def test_nothing_is_left_of_a_dead_host_until_it_returns(tmp_path, how, is_drained):
     async with open_fleet(tmp_path) as (fleet, one, two):
@@ -78,7 +78,6 @@ async def test_a_backend_that_answers_stays_and_may_restart(tmp_path):
         await all_have([one, two], BOTH | {3: 1}, seconds=60)
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_live_host_whose_daemon_is_stopped_is_awaited(tmp_path):
     async with open_fleet(tmp_path) as (fleet, one, _two):
@@ -104,7 +103,6 @@ async def test_only_a_whole_day_of_silence_ends_a_host_that_ran_without_its_daem
         assert (third.id in await awaited(one)) is is_awaited
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("event", ["restart", "join"])
 @on_virtual_clock
 async def test_a_node_that_starts_during_a_short_outage_records_no_death(tmp_path, event):
@@ -123,7 +121,7 @@ async def test_a_node_that_starts_during_a_short_outage_records_no_death(tmp_pat
         assert await awaited(one) == {third.id}
 
 
-@pytest.mark.parametrize("how", ["stop", pytest.param("crash", marks=pytest.mark.heavy)])
+@pytest.mark.parametrize("how", ["stop", "crash"])
 @on_virtual_clock
 async def test_rolling_restarts_do_not_begin_a_dead_hosts_day_again(tmp_path, how):
     async with open_fleet(tmp_path) as (fleet, *nodes):
@@ -160,7 +158,6 @@ async def test_a_dead_host_is_called_across_restarts_until_it_is_forgotten(tmp_p
         assert "n3" not in [record.name for record in (await two.status.observe()).unlisted]
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_death_outlasts_the_nodes_that_saw_it(tmp_path):
     async with open_fleet(tmp_path) as (fleet, one, two):

@@ -142,8 +142,7 @@ def test_every_row_of_the_table_is_walked() -> None:
 
 
 @also_with_route
-@pytest.mark.heavy
-@pytest.mark.slow
+@pytest.mark.concurrent
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("row", [*ROWS, replaced])
 @on_virtual_clock

@@ -116,7 +116,6 @@ def files(tmp_path: Path) -> Files:
 # -- nothing ---------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.heavy
 @pytest.mark.trio
 async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
     files.source("more", 'publish = "all"\n[source.health]\ncheck = "exec:/bin/true"\ntimeout_seconds = 60\nfall = 9')

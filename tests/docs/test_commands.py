@@ -102,7 +102,6 @@ def check_python(words: list[str]) -> None:
 CHECKS = {"minuteman": check_minuteman, "make": check_make, "python": check_python, "python3": check_python}
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_documented_commands_exist(page: Path) -> None:
     for program, *words in commands(page.read_text()):

@@ -17,6 +17,8 @@ from tests.conftest import ROOT
 from tests.support.balanced_host import Server
 from tests.support.cluster.owned_namespaces import run_lines
 
+pytestmark = pytest.mark.quiet
+
 PAGES = [ROOT / "docs/library.md", ROOT / "docs/table.md", ROOT / "docs/membership.md", ROOT / "docs/library-parts.md"]
 CONNECT = """
 import socket

@@ -18,6 +18,8 @@ from pyminuteman.testing.fake_kernel import FakeKernel
 from tests.conftest import ROOT
 from tests.support.waiting import PATIENCE_SECONDS
 
+pytestmark = pytest.mark.servers
+
 
 def get(port):
     with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_SECONDS)) as connection:

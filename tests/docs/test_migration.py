@@ -17,6 +17,8 @@ from tests.support.machines import Machines
 from tests.support.pages.migrations import FROM_KEEPALIVED, WORDS, move_from_dcos_net, move_from_keepalived
 from tests.support.tools import tool
 
+pytestmark = pytest.mark.servers
+
 FROM_HAPROXY = ROOT / "docs/how-to/migrate-from-haproxy.md"
 WEB_SERVER = """
 mkdir -p /srv/www && hostname > /srv/www/index.html

@@ -116,7 +116,6 @@ def test_the_script_hears_of_each_change(lan: Lan, systemd: Systemd) -> None:
     assert systemd.show("minuteman-notify", "NRestarts") == "0"
 
 
-@pytest.mark.lengthy
 def test_no_event_is_lost_to_a_hanging_script_or_a_long_stop(lan: Lan, systemd: Systemd) -> None:
     systemd.write("/var/log/hang", "")
     script = Notified(systemd)

@@ -13,6 +13,8 @@ import pytest
 
 from tests.conftest import ROOT
 
+pytestmark = pytest.mark.dev_tools
+
 FILES = {
     "docs/README.md": "# Manual\n\n## Guide\n\n[First](z.md) [Names](reference/library.md) [Internals](internals/README.md)\n",
     "docs/internals/README.md": "# Internals\n\nBack to the [manual](../README.md).\n",

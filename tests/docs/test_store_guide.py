@@ -10,8 +10,6 @@ import sys
 import threading
 from contextlib import ExitStack
 
-import pytest
-
 from pyminuteman.membership import Key, save_key_file
 from tests.conftest import ROOT
 from tests.support.waiting import until
@@ -22,7 +20,6 @@ def free_endpoint() -> str:
         return f"127.0.0.1:{server.getsockname()[1]}"
 
 
-@pytest.mark.heavy
 def test_three_workers_share_the_shards_and_two_take_over_those_of_a_killed_one(tmp_path):
     page = (ROOT / "docs/store.md").read_text(encoding="utf-8").replace("/etc/app", str(tmp_path))
     (program,) = re.findall(r"(?ms)^```python\n(.*?)^```$", page)

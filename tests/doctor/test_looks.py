@@ -44,6 +44,8 @@ from tests.support.kernel import ip
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.concurrent
+
 OK, INFO, WARNING, ERROR = Severity.OK, Severity.INFO, Severity.WARNING, Severity.ERROR
 
 

@@ -34,7 +34,7 @@ from tests.support.servers.etcd_server import EtcdCluster, EtcdMember
 from tests.support.waiting import PATIENCE_SECONDS
 
 __all__ = ["steady_clock"]
-pytestmark = needs_etcd
+pytestmark = [pytest.mark.servers, needs_etcd]
 LIMITS = {"most_keys": 100, "most_bytes": 10_000}
 
 

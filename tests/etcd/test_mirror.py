@@ -21,7 +21,7 @@ from tests.support.etcd import QUICK, compact, delete, eventually_does, mirror_o
 from tests.support.servers.etcd_server import EtcdCluster, EtcdMember
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
-pytestmark = needs_etcd
+pytestmark = [pytest.mark.servers, needs_etcd]
 
 
 class Follower:

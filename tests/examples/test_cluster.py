@@ -26,6 +26,8 @@ import pytest
 from pyminuteman.membership import MemberStatus
 from tests.support.waiting import PATIENCE_SECONDS
 
+pytestmark = pytest.mark.quiet
+
 EXAMPLE = Path(__file__).parents[2] / "examples" / "cluster.py"
 
 

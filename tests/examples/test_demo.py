@@ -31,6 +31,8 @@ from rich.console import Console
 
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.quiet
+
 HARM = {"failed": 2, "cut": 0, "late": 3, "longest_seconds": 1.05, "begun_within_seconds": 0.31}
 STEP = {
     "number": 1,

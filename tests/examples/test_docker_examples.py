@@ -22,7 +22,7 @@ from tests.support.servers.docker_engine import Dockerd, open_dockerd, why_no_do
 from tests.support.tools import needs, tool
 from tests.support.waiting import until
 
-pytestmark = needs(why_no_dockerd())
+pytestmark = [pytest.mark.servers, needs(why_no_dockerd())]
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 HOST = "10.0.0.1"

@@ -13,6 +13,8 @@ import pytest
 
 from tests.conftest import ROOT
 
+pytestmark = pytest.mark.dev_tools
+
 PROGRAM = ROOT / "examples/library.py"
 
 

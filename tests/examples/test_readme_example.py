@@ -13,6 +13,8 @@ import pytest
 from tests.support.cluster.cluster_namespaces import ClusterNamespaces
 from tests.support.sites.embedded_nodes import Hosts
 
+pytestmark = pytest.mark.quiet
+
 ROOT = pathlib.Path(__file__).parents[2]
 README = ROOT / "README.md"
 BALANCE = ROOT / "examples" / "balance.py"

@@ -3,8 +3,12 @@
 import re
 from ipaddress import ip_network
 
+import pytest
+
 from pyminuteman.cli.setup.choices import VIP_RANGES
 from tests.conftest import ROOT
+
+pytestmark = pytest.mark.quiet
 
 SCOPE = re.compile(r"""(?:Scope\.networks\("|--scope |\bnetworks"?(?: =|:) \[")([\d.]+/\d+)""")
 EXCEPTIONS = {

@@ -38,7 +38,7 @@ async def run(port, directory, **keys):
     return await attempt(made.check, PATIENCE_SECONDS)
 
 
-@pytest.mark.long
+@pytest.mark.servers
 @pytest.mark.trio
 async def test_a_real_etcd_passes_only_with_a_certificate(tmp_path, files):
     server, own = files

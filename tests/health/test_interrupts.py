@@ -30,7 +30,7 @@ from tests.support.interruptions import (
     working_threads,
 )
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.concurrent
 
 
 class Passes:

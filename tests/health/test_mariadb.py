@@ -20,7 +20,7 @@ from tests.support.tls_servers import running
 from tests.support.tools import tool
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.servers, pytest.mark.concurrent]
 
 SERVER = Backend("10.77.0.1", 3306)
 # MariaDB counts errors only for a client that is not on loopback, and whose address has a name or is known to have none.

@@ -12,6 +12,8 @@ from pyminuteman.ipvs.connections import parse_connections
 from pyminuteman.testing.fake_kernel import FakeKernel
 from tests.support.waiting import PATIENCE_SECONDS
 
+pytestmark = pytest.mark.concurrent
+
 WEB = Service.tcp("11.0.0.1", 80)
 STAYS, LEAVES = Destination("10.0.0.5", 8080), Destination("10.0.0.6", 8080)
 
@@ -210,7 +212,6 @@ def test_a_destination_reused_during_a_scan_is_scanned_again(slow: Slow) -> None
     assert settled(table, wanted) == 0
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("what", ["too many", "too slow", "refused"])
 def test_an_unreadable_connection_list_drains_until_the_deadline(what: str) -> None:
     now = [0.0]

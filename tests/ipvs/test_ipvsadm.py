@@ -128,7 +128,6 @@ def test_services_stand_by_family_and_protocol_and_marks_last() -> None:
     ]
 
 
-@pytest.mark.heavy
 @given(tables())
 def test_format_and_parse_round_trip(table: dict) -> None:
     """But for what the text cannot say: forwarding to another port without NAT."""

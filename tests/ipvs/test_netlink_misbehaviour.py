@@ -484,7 +484,6 @@ def test_an_opener_failure_is_reported() -> None:
     assert caught.value.errno == ENOBUFS
 
 
-@pytest.mark.heavy
 def test_bytes_changed_at_random_give_an_error_or_a_table(make: Make) -> None:
     """The seed is printed by the assertion."""
     for seed in range(150):

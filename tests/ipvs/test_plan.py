@@ -58,7 +58,6 @@ def fake_with(table: dict) -> FakeKernel:
 # Laws
 
 
-@pytest.mark.heavy
 @given(before=tables(), after=tables())
 def test_carrying_out_the_difference_makes_one_table_the_other(before: dict, after: dict) -> None:
     fake = fake_with(before)
@@ -67,7 +66,6 @@ def test_carrying_out_the_difference_makes_one_table_the_other(before: dict, aft
     assert not diff(fake.read(), after, scope=EVERYTHING)
 
 
-@pytest.mark.heavy
 @given(before=tables(), after=tables())
 def test_at_no_moment_are_there_fewer_working_destinations_than_before_or_after(before: dict, after: dict) -> None:
     """For each service, and with each prefix of the plan carried out."""
@@ -86,7 +84,6 @@ def working(snapshot: Snapshot) -> dict[ServiceKey, int]:
     return {service.key: sum(row.weight > 0 for row in rows) for service, rows in snapshot.items()}
 
 
-@pytest.mark.heavy
 @given(before=tables(), after=tables(), ours=st.frozensets(keys, max_size=4))
 def test_what_is_not_in_scope_is_never_touched(before: dict, after: dict, ours: frozenset[ServiceKey]) -> None:
     scope = Scope.services([*ours, *(service.key for service in list(after)[:2])])
@@ -99,7 +96,6 @@ def test_what_is_not_in_scope_is_never_touched(before: dict, after: dict, ours: 
     assert fake.read() == Snapshot.of(expected | wanted)
 
 
-@pytest.mark.heavy
 @given(before=tables(), after=tables())
 def test_operations_come_in_their_phases(before: dict, after: dict) -> None:
     order = [1, 5, 2, 6, 7, 3]

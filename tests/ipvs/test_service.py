@@ -41,7 +41,6 @@ def test_the_repr_of_a_service_names_its_key_and_scheduler() -> None:
     assert repr(Service(KEY, "rr")) == "<Service tcp 11.0.0.1:80 rr>"
 
 
-@pytest.mark.heavy
 @given(st.lists(services(), max_size=8))
 def test_services_sort_by_their_keys(some: list[Service]) -> None:
     assert [service.key for service in sorted(some)] == sorted(service.key for service in some)

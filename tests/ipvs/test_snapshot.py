@@ -14,7 +14,6 @@ from tests.support.ipvs.impossible_tables import IMPOSSIBLE, SIX, WEB, A, B
 from tests.support.strategies import tables
 
 
-@pytest.mark.heavy
 @given(tables())
 def test_a_snapshot_is_the_table_it_was_made_of(table: dict) -> None:
     snapshot = Snapshot.of(table)
@@ -29,7 +28,6 @@ def test_a_snapshot_is_the_table_it_was_made_of(table: dict) -> None:
     assert Snapshot.of(snapshot) is snapshot
 
 
-@pytest.mark.heavy
 @given(tables())
 def test_flat_records_are_the_entries_one_behind_the_other(table: dict) -> None:
     entries = [Snapshot.of(table).entries[service.key.packed] for service in sorted(table)]

@@ -67,7 +67,6 @@ def ours(fake: FakeKernel) -> Snapshot:
 # Converging
 
 
-@pytest.mark.heavy
 @given(first=tables(), second=tables())
 def test_converging_makes_the_table_what_is_desired_and_once_is_enough(first: dict, second: dict) -> None:
     kernel = FakeKernel()

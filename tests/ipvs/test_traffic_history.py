@@ -45,7 +45,6 @@ def test_services_beyond_the_limit_are_counted() -> None:
     assert (sample.services, list(sample.connections), sample.left_out) == ((WEB,), [1], 1)
 
 
-@pytest.mark.heavy
 def test_a_thousand_services_take_less_than_a_megabyte() -> None:
     keys = [ServiceKey.tcp(f"11.0.{at // 250}.{at % 250}", 80) for at in range(1000)]
     history = TrafficHistory()

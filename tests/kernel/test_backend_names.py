@@ -20,7 +20,7 @@ from tests.support.listeners import end_listener
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = [pytest.mark.kernel, pytest.mark.long]
+pytestmark = pytest.mark.kernel
 
 HOSTS = OWNER, CLIENT, OLD, NEW = range(4)
 """The first two run daemons, and only the owner has the file and a name server. The others are plain servers."""

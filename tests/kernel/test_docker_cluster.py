@@ -36,7 +36,7 @@ from tests.support.servers.docker_engine import Dockerd, why_no_dockerd
 from tests.support.tools import needs
 from tests.support.waiting import until
 
-pytestmark = needs(why_no_dockerd())
+pytestmark = [pytest.mark.servers, needs(why_no_dockerd())]
 
 GRACEFUL = "trap '' TERM; exec httpd -f -p 80 -h /www"
 """Goes on after its signal until the test kills it, like a server that finishes the requests that it has."""
@@ -215,7 +215,6 @@ def br_netfilter() -> Iterator[None]:
         subprocess.run(["rmmod", "br_netfilter"], check=True)
 
 
-@pytest.mark.lengthy
 @pytest.mark.kernel(timeout=1200)
 @pytest.mark.usefixtures("br_netfilter")
 def test_containers_reach_a_vip_from_their_own_network_from_another_and_from_a_backend(tmp_path: Path) -> None:

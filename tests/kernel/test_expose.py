@@ -339,7 +339,6 @@ def test_keepalived_moves_the_address(site: Site, client: Client, stack: context
     client.until_it_passes()
 
 
-@pytest.mark.lengthy
 def test_keepalived_asks_the_daemon(
     site: Site, client: Client, stack: contextlib.ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -31,10 +31,10 @@ def host_time(request: pytest.FixtureRequest) -> Callable[[], float]:
 
 
 def test_a_quarter_of_an_hour_passes_in_a_moment(host_time: Callable[[], float]) -> None:
-    on_the_host, monotonic, wall = host_time(), time.monotonic(), time.time()
+    on_the_host, monotonic, wall = host_time(), time.perf_counter(), time.clock_gettime(time.CLOCK_REALTIME)
     time.sleep(900)
-    assert time.monotonic() - monotonic >= 900
-    assert time.time() - wall == pytest.approx(time.monotonic() - monotonic, abs=1)
+    assert time.perf_counter() - monotonic >= 900
+    assert time.clock_gettime(time.CLOCK_REALTIME) - wall == pytest.approx(time.perf_counter() - monotonic, abs=1)
     assert host_time() - on_the_host < 300
 
 
@@ -51,6 +51,6 @@ def test_no_time_is_skipped_while_another_process_computes() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs, subprocess.Popen([sys.executable, "-Sc", "sum(range(10**7)); print('done')"], stdout=theirs):
         ours.settimeout(3600)
-        began = time.monotonic()
+        began = time.perf_counter()
         assert ours.recv(4) == b"done"
-        assert time.monotonic() - began < 60
+        assert time.perf_counter() - began < 60

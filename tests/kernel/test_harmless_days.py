@@ -41,7 +41,7 @@ from tests.support.twin_hosts import (
 )
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.kernel, pytest.mark.long]
+pytestmark = pytest.mark.kernel
 
 ORDINARY = Kind("plain", "", "-s wlc")
 WEIGHTED = Kind("weighted", 'scheduler = "wrr"', "-s wrr", (9, 1))

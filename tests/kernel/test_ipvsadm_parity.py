@@ -11,7 +11,7 @@ from tests.support.ipvs.ipvsadm_parity import check_both_ways, everything_ipvsad
 from tests.support.kernel import ipvsadm
 from tests.support.strategies import tables
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.only_ipvs, pytest.mark.kernel]
 
 
 def test_a_table_with_every_feature_is_written_as_ipvsadm_writes_it() -> None:

@@ -14,7 +14,7 @@ from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.cluster.owned_namespaces import run_lines
 from tests.support.patience import PATIENT_DAEMONS
 
-pytestmark = [pytest.mark.kernel(timeout=300), pytest.mark.long]
+pytestmark = pytest.mark.kernel(timeout=300)
 
 NODES, SERVER, ADDRESS = (0, 1, 2), 3, "11.0.0.1"
 DETECTION = dict.fromkeys(PATIENT_DAEMONS, "2.0")

@@ -65,7 +65,6 @@ def test_the_refusals_of_ipvs_are_counted_once_each(tmp_path, engine):
         assert vips(cluster)["fd01::1"]["refused"] == before + 3
 
 
-@pytest.mark.lengthy
 def test_a_backend_that_refuses_counts_and_a_client_that_gives_up_does_not(tmp_path):
     def outcomes():
         return vips(cluster)["11.0.0.1"]["backends"][0]["outcomes"] or {"reset": 0, "failed": 0}

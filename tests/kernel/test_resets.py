@@ -106,7 +106,7 @@ def test_the_clients_of_a_dead_host_are_reset(tmp_path: Path, stack: contextlib.
 
 @pytest.mark.parametrize(
     ("version", "is_static"),
-    [(4, False), pytest.param(6, False, marks=pytest.mark.lengthy), pytest.param(4, True, marks=pytest.mark.lengthy)],
+    [(4, False), (6, False), (4, True)],
 )
 def test_one_of_two_hosts_cuts_nothing_without_its_link_and_resets_when_the_other_dies(
     tmp_path: Path, stack: contextlib.ExitStack, version: int, is_static: bool
@@ -169,7 +169,6 @@ def test_a_host_without_a_daemon_loses_its_clients_when_it_dies_and_not_before(
     expect_answers(second)
 
 
-@pytest.mark.lengthy
 def test_a_drained_server_behind_a_silent_firewall_loses_its_clients_when_it_dies_and_not_before(
     tmp_path: Path, stack: contextlib.ExitStack
 ) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.support.sites.soak_seed import SEED, STEPS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.quiet
 
 ROOT = Path(__file__).parents[2]
 
@@ -22,7 +23,9 @@ def test_after_repairs_and_changes_a_host_is_like_a_freshly_started_one(request:
     path = tmp_path / "summary.json"
     command = [sys.executable, "-m", "tests.soak", "--schedule=hosts", f"--seed={SEED}", f"--steps={STEPS}", f"--json={path}"]
     command.append("--nodes=1")  # a second daemon would double the time
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        command, cwd=ROOT, env=os.environ | {"PMM_UML_SKIPS_WAITS": "1"}, capture_output=True, text=True, check=False
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     summary = json.loads(path.read_text())
     assert summary["steps"] >= STEPS

@@ -12,7 +12,7 @@ from pyminuteman.ipvs import Counters, Destination, DrainPolicy, ForwardingMetho
 from tests.support.kernel import ip
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.only_ipvs, pytest.mark.kernel]
 
 VIP = "10.7.0.1"
 WEB = Service.tcp(VIP, 80, scheduler="rr")

@@ -71,7 +71,7 @@ def heavy_traffic(host: BalancedHost, version: int) -> Iterator[None]:
         sender.join()
 
 
-@pytest.mark.parametrize("version", [4, pytest.param(6, marks=pytest.mark.long)])
+@pytest.mark.parametrize("version", [4, 6])
 def test_a_dead_collector_goes_out_under_traffic_and_returns_and_its_neighbour_stays(host: BalancedHost, version: int) -> None:
     with contextlib.ExitStack() as stack:
         first, _ = (stack.enter_context(collector(host, node, version, PORT)) for node in (FIRST, SECOND))

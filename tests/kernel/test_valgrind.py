@@ -11,7 +11,7 @@ import pytest
 from tests.conftest import ROOT
 from tests.support.tools import tool
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.dev_tools, pytest.mark.kernel]
 
 SCRIPT = """
 from pyminuteman.ipvs import *

@@ -164,7 +164,6 @@ def test_forks_and_copies_get_errors_that_say_why():
         assert store.update(HITS, Add(1)) == 1
 
 
-@pytest.mark.heavy
 def test_after_an_interrupt_at_any_point_of_a_block_the_next_store_works():
     with member() as a:
 
@@ -188,7 +187,6 @@ def test_after_an_interrupt_at_any_point_of_a_block_the_next_store_works():
         at_every_point(attempt)
 
 
-@pytest.mark.heavy
 def test_threads_take_turns_under_signals():
     with member() as a, open_store(a) as store:
         done = []

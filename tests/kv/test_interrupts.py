@@ -33,7 +33,7 @@ from tests.support.interruptions import (
 from tests.support.memory_transport import MemoryNetwork
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.concurrent
 
 HITS = SharedKey.counter("hits")
 WRITES: dict[str, Callable[[Store], Awaitable[object]]] = {
@@ -175,7 +175,7 @@ async def test_forks_copies_and_other_loops_get_errors_that_say_why(tmp_path: Pa
 
 
 @needs_etcd
-@pytest.mark.long
+@pytest.mark.servers
 @pytest.mark.trio
 async def test_the_etcd_store_refuses_them_too() -> None:
     async with etcd_nodes() as nodes:
@@ -183,7 +183,7 @@ async def test_the_etcd_store_refuses_them_too() -> None:
 
 
 @needs_etcd
-@pytest.mark.long
+@pytest.mark.servers
 @pytest.mark.parametrize("kind", WRITES)
 def test_the_call_after_a_cancelled_one_is_right_in_etcd(kind: str) -> None:
     async def attempt(point: int) -> bool:

@@ -46,7 +46,7 @@ async def as_before(store: Store, key: SharedKey, operation: Operation) -> Share
 """
 
 
-@pytest.mark.heavy
+@pytest.mark.dev_tools
 def test_mypy_knows_what_a_key_reads_as_and_which_operations_it_takes(tmp_path):
     """With ``--strict``, a comment that ignores no error is an error."""
     (tmp_path / "program.py").write_text(PROGRAM)

@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 from tests.fuzz import fuzz_wire
 from tests.fuzz.running import assert_finds_nothing
 
+pytestmark = pytest.mark.dev_tools
+
 SEEDS = fuzz_wire.seeds()
 
 

@@ -39,7 +39,7 @@ from tests.support.open_parts import (
 )
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.heavy, pytest.mark.slow]
+pytestmark = pytest.mark.concurrent
 NUMBERS = count()
 FIRST, SECOND = Key(bytes(32)), Key(bytes(range(32)))
 

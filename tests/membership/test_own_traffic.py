@@ -36,7 +36,7 @@ SENDER = Peer(node_id(0), 7, Endpoint("192.0.2.1", 7000))
 DEAD = [Endpoint(f"192.0.2.{number}", 7000) for number in range(10, 18)]
 
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_watchdog")]
+pytestmark = [pytest.mark.concurrent, pytest.mark.usefixtures("no_watchdog")]
 
 
 @pytest.fixture
@@ -102,7 +102,6 @@ def test_packets_go_again_when_the_buffer_has_drained(lan: Setting) -> None:
     assert other.hear_next(Unicast).topic == "jobs"
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("size", "count"), [(1, 8500), (1000, 4500)], ids=["many", "large"])
 def test_unread_packets_leave_room_for_what_the_loop_must_answer(
     monkeypatch: pytest.MonkeyPatch, size: int, count: int

@@ -20,7 +20,6 @@ from tests.support.messages import encoded_records as any_encoded
 from tests.support.messages import node_id, record, records
 
 
-@pytest.mark.heavy
 @given(records)
 def test_a_record_comes_back_as_it_was(one: Record) -> None:
     assert Record.decode(one.encode()) == one

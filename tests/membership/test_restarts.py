@@ -35,7 +35,6 @@ async def test_members_that_share_only_a_name_or_an_endpoint_are_left_alone():
         assert hosts.count(MemberDown) == 0
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("size", "moved_by"), [(4, 0), (10, 0), (6, 50)])
 @on_virtual_clock
 async def test_a_rolling_restart_leaves_a_quiet_cluster_that_still_heals(size, moved_by):

@@ -26,7 +26,7 @@ SIZE = 10
 PORT = 61420
 REALTIME = ("--priority", "realtime")
 """As the daemon has it. A process that gets no processor is silent, and is rightly marked down."""
-pytestmark = needs(why_no_cluster_namespaces())
+pytestmark = [pytest.mark.quiet, needs(why_no_cluster_namespaces())]
 
 Start = Callable[..., NodeProcess]
 

@@ -13,7 +13,7 @@ from tests.support.cluster.cluster_namespaces import ClusterNamespaces, why_no_c
 from tests.support.tools import needs
 from tests.support.waiting import until
 
-pytestmark = needs(why_no_cluster_namespaces())
+pytestmark = [pytest.mark.quiet, needs(why_no_cluster_namespaces())]
 HOSTS = range(5)
 
 

@@ -80,7 +80,6 @@ async def test_a_check_of_a_guarded_port_is_not_made_and_the_status_says_so():
         assert "10.0.0.5:22 is a guarded port of a host" in await problem(node, "check")
 
 
-@pytest.mark.heavy
 @pytest.mark.usefixtures("quick")
 async def test_no_secret_of_a_check_is_shown_or_leaves_its_node(tmp_path, caplog):
     caplog.set_level(logging.DEBUG)

@@ -9,8 +9,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from pyminuteman import VIP, Backend, open_node
 from pyminuteman.testing.fake_kernel import FakeKernel
 
@@ -50,7 +48,6 @@ with open_node(name="web1", kernel=FakeKernel(), settings={"health": {"check": "
 """
 
 
-@pytest.mark.heavy
 def test_the_core_dependencies_are_enough():
     done = subprocess.run([sys.executable, "-c", WITHOUT_EXTRAS], capture_output=True, text=True, check=False, timeout=120)
     assert (done.stderr, done.stdout) == ("", "good web1 1 []\n1 1 []\n")

@@ -11,7 +11,7 @@ from tests.support.servers.etcd_server import EtcdCluster, why_no_etcd
 from tests.support.tools import missing
 from tests.support.waiting import until_async
 
-pytestmark = [pytest.mark.trio, pytest.mark.long]
+pytestmark = [pytest.mark.trio, pytest.mark.servers]
 
 
 async def test_the_outage_shows_and_all_nodes_accept_the_same_sources_afterwards(tmp_path):

@@ -63,8 +63,7 @@ with open_node(kernel=FakeKernel()) as node, open_membership(name="a", bind="127
 """
 
 
-@pytest.mark.heavy
-@pytest.mark.slow
+@pytest.mark.concurrent
 def test_a_forked_child_gets_errors_and_can_open_its_own_membership():
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", FORKING], capture_output=True, text=True, check=False, timeout=120

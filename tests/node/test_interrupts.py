@@ -32,7 +32,7 @@ from tests.support.open_parts import (
     interrupt_the_block,
 )
 
-pytestmark = [pytest.mark.heavy, pytest.mark.slow]
+pytestmark = pytest.mark.concurrent
 BACKEND = "10.0.0.5:8080"
 WEIGHTS = cycle(range(1, 60_000))
 

@@ -32,7 +32,6 @@ def document(path, listen, backend):
 # VIPs
 
 
-@pytest.mark.heavy
 async def test_set_vips_returns_when_the_kernel_has_them():
     kernel = FakeKernel()
     async with open_node(kernel=kernel) as node:

@@ -109,7 +109,6 @@ def leaks(*outputs):
     return [text for text in map(str, outputs) if any(mark in text.lower() for mark in MARKS)]
 
 
-@pytest.mark.heavy
 def test_the_configuration_its_changes_and_its_errors(monkeypatch):
     monkeypatch.setattr("ssl.SSLContext.load_default_certs", lambda *_: None)  # it would take most of the time
     before, found = load({"source": [{"name": "web", "place": "file:/vips"}]}), []
@@ -126,7 +125,6 @@ def test_the_configuration_its_changes_and_its_errors(monkeypatch):
     assert not found, "\n".join(map(str, found[:20]))
 
 
-@pytest.mark.heavy
 def test_check_config_with_vip_files(tmp_path):
     config = tmp_path / "config.toml"
     config.write_text(f'node.bind = "127.0.0.1"\n[[source]]\nname = "files"\nplace = "file:{tmp_path}/vips.json"\n')
@@ -139,7 +137,6 @@ def test_check_config_with_vip_files(tmp_path):
         assert not leaks(done.output.replace(str(tmp_path), ""))
 
 
-@pytest.mark.heavy
 @pytest.mark.trio
 @pytest.mark.parametrize("arguments", ARGUMENTS, ids=str)
 async def test_a_command_that_repeats_its_arguments_or_only_the_secret(arguments):
@@ -163,7 +160,6 @@ def is_valid(place):
         return None
 
 
-@pytest.mark.heavy
 @pytest.mark.trio
 @pytest.mark.usefixtures("quick")
 async def test_the_log_the_api_the_dump_and_the_store_of_two_nodes(tmp_path, caplog):

@@ -18,6 +18,8 @@ from pyminuteman.testing.pytest_kernel import require_guest
 from tests.packaging.conftest import ROOT, run
 from tests.support.tools import tool
 
+pytestmark = pytest.mark.dev_tools
+
 # What is written to /etc, /usr and /var goes into memory.
 SCRIPT = """
 set -e

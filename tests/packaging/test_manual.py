@@ -17,6 +17,8 @@ from pyminuteman.config.changes import takes_restart
 from pyminuteman.config.document import KEYS
 from tests.support.tools import tool
 
+pytestmark = pytest.mark.dev_tools
+
 ROOT = Path(__file__).parents[2]
 PAGES = {"minuteman.1", "minuteman-ipvs.1", "minuteman-keys.1", "minuteman-members.1", "minuteman-vips.1"}
 BY_HAND = {"minuteman.8", "minuteman.toml.5"}

@@ -11,6 +11,8 @@ import pytest
 from pyminuteman.cli import exit_codes
 from tests.support.tools import tool
 
+pytestmark = pytest.mark.dev_tools
+
 ROOT = Path(__file__).parents[2]
 SYSTEMD = ROOT / "contrib/systemd"
 PAGE = ROOT / "docs/how-to/install-as-a-service.md"

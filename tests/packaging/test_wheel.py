@@ -17,6 +17,8 @@ from tests.packaging.conftest import run
 from tests.support.containment import online
 from tests.support.public_names import promised
 
+pytestmark = pytest.mark.dev_tools
+
 EXPECTED = {
     "share/man/man1/minuteman.1",
     "share/man/man1/minuteman-ipvs.1",

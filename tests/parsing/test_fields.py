@@ -100,7 +100,6 @@ def test_closest_suggests_a_choice() -> None:
     assert closest("x" * 100_000, ["scheduler"]) is None
 
 
-@pytest.mark.heavy
 @given(st.recursive(st.none() | st.integers() | st.text(), lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner)))
 def test_what_is_shown_fits_a_line(value: object) -> None:
     assert len(short(value)) <= 60

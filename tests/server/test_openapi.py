@@ -29,6 +29,8 @@ from pyminuteman.server.openapi import document
 from tests.api.double import Double, unix_api
 from tests.support.waiting import PATIENCE_SECONDS
 
+pytestmark = pytest.mark.dev_tools
+
 TOKEN = "schemathesis-is-in-here"  # noqa: S105
 CHECKS = [
     not_a_server_error,

@@ -87,8 +87,7 @@ async def measure(fleet, node):
     return Counter(key.partition("/")[0] for key in keys), live_objects(node.runner)
 
 
-@pytest.mark.heavy
-@pytest.mark.lengthy
+@pytest.mark.variant
 @on_virtual_clock
 async def test_ten_times_the_churn_leaves_no_more_behind(tmp_path, monkeypatch):
     # These limits shrink like the day, so that the first turn reaches them.

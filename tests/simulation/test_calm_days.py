@@ -17,15 +17,13 @@ FAULTS = {
 }
 
 
-@pytest.mark.heavy
-@pytest.mark.parametrize("seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.lengthy) for seed in range(20, 60))])
+@pytest.mark.parametrize("seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.variant) for seed in range(20, 60))])
 def test_harmless_events_do_no_harm(seed: int) -> None:
     outcome = run_seed(seed)
     assert not outcome.findings, "\n".join((*outcome.story[-40:], *outcome.findings))
     assert outcome.judged["syncs"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("plant", FAULTS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)

@@ -66,7 +66,6 @@ def outcome_of(core: type[ToyCore], *acts: tuple[Operation, ...], story: Story |
     return run(scenario, core=core, story=story)
 
 
-@pytest.mark.heavy
 def test_checkers_pass_a_correct_run() -> None:
     outcome = outcome_of(ToyCore, *EVERYTHING)
     assert outcome.passed, outcome.report()
@@ -283,7 +282,6 @@ WRONG: list[tuple[type[ToyCore], tuple[tuple[Operation, ...], ...], str]] = [
 ]
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("core", "acts", "finding"), WRONG, ids=lambda value: getattr(value, "__name__", None))
 def test_checkers_detect_violations(core: type[ToyCore], acts: tuple[tuple[Operation, ...], ...], finding: str) -> None:
     outcome = outcome_of(core, *acts)

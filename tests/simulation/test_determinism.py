@@ -6,8 +6,6 @@ import os
 import subprocess
 import sys
 
-import pytest
-
 from pyminuteman.testing.simulation.runner import run_seed
 from pyminuteman.testing.simulation.scenarios import FAMILIES, draw
 from tests.conftest import ROOT
@@ -28,7 +26,6 @@ def traces_of(program: str) -> list[list[str]]:
     ]
 
 
-@pytest.mark.heavy
 def test_the_same_seed_gives_the_same_trace_in_processes_with_different_hash_seeds() -> None:
     traces = traces_of(PROGRAM)
     assert len(traces[0]) == len(SEEDS)
@@ -44,7 +41,6 @@ for world, seed in (balancing, 0), (calm_days, 3), (definitions, 1), (returns, 4
 """
 
 
-@pytest.mark.heavy
 def test_whole_nodes_give_the_same_tables_at_the_same_times_in_every_process() -> None:
     traces = traces_of(WORLDS)
     assert len(set(traces[0])) == 4

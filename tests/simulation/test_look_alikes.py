@@ -45,16 +45,14 @@ FAULTS = {
 }
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
-    "seed", [*range(36), *ONCE_FALSE_ALARMS, *(pytest.param(seed, marks=pytest.mark.lengthy) for seed in range(36, 120))]
+    "seed", [*range(36), *ONCE_FALSE_ALARMS, *(pytest.param(seed, marks=pytest.mark.variant) for seed in range(36, 120))]
 )
 def test_only_grey_backends_are_passed_over_and_never_more_than_half(seed: int) -> None:
     outcome = run_seed(seed)
     assert not outcome.findings, "\n".join((*outcome.story[-40:], *outcome.findings))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("plant", FAULTS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)

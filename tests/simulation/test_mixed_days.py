@@ -25,14 +25,12 @@ FAULTS = {
 DAYS = pytest.mark.parametrize("day", FAULTS, ids=lambda day: day.__name__)
 
 
-@pytest.mark.heavy
 @DAYS
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))])
+@pytest.mark.parametrize("seed", range(12))
 def test_the_day_does_no_more_harm_than_its_fault(day, seed: int) -> None:
     assert day(seed) == []
 
 
-@pytest.mark.long
 @DAYS
 def test_a_planted_fault_is_found(day, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*FAULTS[day])

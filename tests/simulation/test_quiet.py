@@ -14,7 +14,6 @@ def total(world: Simulation, metric: str) -> float:
     return sum(node.metrics()[metric] for node in nodes if isinstance(node, MembershipNode) and metric in node.metrics())
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("nodes", [3, 5, 12])
 def test_an_idle_node_sends_at_most_twelve_datagrams_a_second(nodes: int) -> None:
     world = Simulation(1, nodes=nodes)
@@ -25,7 +24,6 @@ def test_an_idle_node_sends_at_most_twelve_datagrams_a_second(nodes: int) -> Non
     assert 9 <= sent / nodes / 5 <= 12
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("was_member", [True, False])
 def test_a_deaf_node_displaces_no_link_and_returns_when_it_hears(*, was_member: bool) -> None:
     world = Simulation(1, nodes=12)
@@ -44,7 +42,6 @@ def test_a_deaf_node_displaces_no_link_and_returns_when_it_hears(*, was_member: 
         assert [member.status for member in process.node.members().values()] == [MemberStatus.ALIVE] * (len(world.hosts) - 1)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("nodes", [5, 8])
 def test_a_cut_of_half_a_second_marks_nobody_down(nodes: int) -> None:
     for seed in range(6):

@@ -75,22 +75,19 @@ OUT_OF_ORDER = (175, 263, 326, 343)
 """In these, a host hears from two nodes in the order that could admit the old primary for a moment."""
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
-    "seed", [*range(25), *OUT_OF_ORDER, *(pytest.param(seed, marks=pytest.mark.lengthy) for seed in range(25, 76))]
+    "seed", [*range(25), *OUT_OF_ORDER, *(pytest.param(seed, marks=pytest.mark.variant) for seed in range(25, 76))]
 )
 def test_a_host_that_stayed_keeps_to_the_primary(seed: int) -> None:
     holds(run_seed(seed))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("nodes", [OLD_PRIMARY.nodes, ("old", "new")], ids=["three hosts", "a pair"])
 @pytest.mark.parametrize("kind", OF_MACHINES)
 def test_an_old_primary_that_returns_is_not_used(kind: str, nodes: tuple[str, ...]) -> None:
     holds(run(replace(OLD_PRIMARY, nodes=nodes, kind=kind)))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("kind", OF_MACHINES)
 @on_virtual_clock
 async def test_a_server_that_failed_while_its_host_was_away_returns_after_its_rise_and_not_before(kind: str) -> None:
@@ -103,12 +100,10 @@ async def test_a_server_that_failed_while_its_host_was_away_returns_after_its_ri
         assert not database.checker.findings
 
 
-@pytest.mark.long
 def test_a_rise_of_minutes_holds_an_old_primary_back() -> None:
     holds(run(replace(OLD_PRIMARY, policy=MINUTES, claim_seconds=130)))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", OF_DAEMONS)
 @on_virtual_clock
 async def test_a_restart_of_the_primarys_daemon_moves_no_traffic_even_with_a_rise_of_minutes(kind: str) -> None:
@@ -119,7 +114,6 @@ async def test_a_restart_of_the_primarys_daemon_moves_no_traffic_even_with_a_ris
         await keeps(database, ["old"], 170)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("restarted", ["app", "new"])
 @on_virtual_clock
 async def test_a_restart_of_another_daemon_does_not_admit_the_old_primary(restarted: str) -> None:
@@ -137,13 +131,11 @@ async def test_a_restart_of_another_daemon_does_not_admit_the_old_primary(restar
         await keeps(database, ["new"], 5)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("policy", [QUICK, TEN_SECONDS], ids=["quick", "slow"])
 def test_a_cluster_serves_again_after_a_power_cut_of_all_hosts(policy: CheckPolicy) -> None:
     holds(run(replace(OLD_PRIMARY, away=OLD_PRIMARY.nodes, kind="no power", fails_over=False, policy=policy)))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("kind", "seconds"), [("cable", 16), ("no power", 4), ("stop", 3), ("crash", 3)])
 @on_virtual_clock
 async def test_a_server_whose_check_only_its_own_host_can_reach_returns(kind: str, seconds: float) -> None:
@@ -156,7 +148,6 @@ async def test_a_server_whose_check_only_its_own_host_can_reach_returns(kind: st
         await keeps(database, ["old"], 30)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("kind", OF_DAEMONS)
 @on_virtual_clock
 async def test_a_restart_of_the_only_daemon_that_reaches_the_check_costs_no_long_rise(kind: str) -> None:
@@ -170,7 +161,6 @@ async def test_a_restart_of_the_only_daemon_that_reaches_the_check_costs_no_long
         assert not database.checker.findings
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("kind", ["cable", "only the gateway"])
 def test_what_a_host_found_alone_cuts_nothing_elsewhere_but_a_real_failover_is_followed(kind: str) -> None:
     holds(run(replace(ONLY_CHECKER, kind=kind)))
@@ -178,7 +168,6 @@ def test_what_a_host_found_alone_cuts_nothing_elsewhere_but_a_real_failover_is_f
         holds(run(replace(ONLY_CHECKER, kind=kind, fails_over=True, falls_silent=falls_silent)))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seconds", [14, 30], ids=["the new primary still rises", "it has risen"])
 @on_virtual_clock
 async def test_a_node_that_is_alone_because_the_only_other_one_is_away_tells_it_of_a_failover_at_once(seconds: float) -> None:
@@ -192,7 +181,6 @@ async def test_a_node_that_is_alone_because_the_only_other_one_is_away_tells_it_
         assert "old" not in used_by(database, "app")
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_host_with_the_file_that_lost_its_own_cable_uses_the_primary_again_without_a_rise() -> None:
     async with serving(replace(OLD_PRIMARY, files=OLD_PRIMARY.nodes, away=("app",))) as database:
@@ -203,7 +191,6 @@ async def test_a_host_with_the_file_that_lost_its_own_cable_uses_the_primary_aga
         assert not database.checker.findings
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("kind", OF_MACHINES)
 @on_virtual_clock
 async def test_a_pair_of_hosts_fails_over(kind: str) -> None:
@@ -214,7 +201,6 @@ async def test_a_pair_of_hosts_fails_over(kind: str) -> None:
         assert used_by(database, "new") == ["new"]
 
 
-@pytest.mark.heavy
 def test_a_failover_cuts_the_old_primarys_clients_without_a_witness(monkeypatch: pytest.MonkeyPatch) -> None:
     alone = replace(OLD_PRIMARY, nodes=("old", "new"), policy=QUICK, claim_seconds=0, has_gateway=False)
     holds(run(alone))
@@ -222,7 +208,6 @@ def test_a_failover_cuts_the_old_primarys_clients_without_a_witness(monkeypatch:
     assert "connected to the demoted" in run(alone).findings[0]
 
 
-@pytest.mark.heavy
 def test_the_checker_finds_planted_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(vip_verdicts, "has_cause", lambda *_, **__: False)
     monkeypatch.setattr(isolation_check.IsolationCheck, "_holds_in_company", lambda *_: True)
@@ -234,7 +219,6 @@ async def _nothing(*_: object) -> None:
     pass
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "harm", "first"),  # with a seed that shows it, which is tried first
     [
@@ -247,7 +231,6 @@ def test_a_mechanism_that_is_switched_off_is_missed(monkeypatch: pytest.MonkeyPa
     assert any(harm in finding for seed in (first, *range(76)) for finding in run_seed(seed).findings)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("check", ["http", "exec", "tcp"])
 def test_a_node_that_boots_after_a_failover_uses_only_the_new_primary(check: str) -> None:
     pair = replace(ONLY_CHECKER, nodes=("app", "web"), away=("app",), kind="no power", seconds=40, fails_over=True)

@@ -41,7 +41,7 @@ def pool() -> Iterator[Executor]:
 
 
 @pytest.mark.parametrize(
-    "family", [pytest.param(family, marks=() if family == "chaos" else pytest.mark.lengthy) for family in FAMILIES]
+    "family", [pytest.param(family, marks=() if family == "chaos" else pytest.mark.variant) for family in FAMILIES]
 )
 def test_the_cluster_converges_in_every_scenario(pool: Executor, family: str) -> None:
     seeds = [seed for seed in (*range(SEEDS), *ONCE_FAILED) if family_of(seed) == family]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,7 +13,6 @@ KEYS = st.integers(0, 8)
 STEPS = st.lists(st.tuples(st.sampled_from(("set", "pop", "del", "setdefault", "get")), KEYS, st.integers()))
 
 
-@pytest.mark.heavy
 def test_shared_tables_do_not_change_the_measurements() -> None:
     alone, shared = measure_large(NODES, deaths=3), measure_large(NODES, deaths=3, shared_tables=True)
     assert alone.findings == shared.findings == ()

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.testing.simulation.bounds import Bounds
 from pyminuteman.testing.simulation.faults import CLEAN
 from pyminuteman.testing.simulation.large import measure_large
 from pyminuteman.testing.simulation.runner import seed_pool
+
+pytestmark = pytest.mark.variant
 
 NODES = 1000
 

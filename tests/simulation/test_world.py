@@ -303,7 +303,6 @@ def test_the_bounds_follow_from_the_constants() -> None:
     assert Bounds(MembershipConfig.lan(), CLEAN, 3).hops < lan.hops < Bounds(MembershipConfig.lan(), CLEAN, 10_000).hops
 
 
-@pytest.mark.heavy
 def test_the_command_runs_one_seed_and_prints_its_trace(capsys: pytest.CaptureFixture[str], tmp_path: object) -> None:
     file = f"{tmp_path}/story.txt"
     assert main(["--seed", "2"]) == 0
@@ -328,7 +327,6 @@ class Chatterbox(Recorder):
         return [Send(event.sender.endpoint, event.messages)] * 2 if event.sender is not None else []
 
 
-@pytest.mark.heavy
 def test_a_message_storm_ends_the_run() -> None:
     world = Simulation(1, nodes=2, core=Chatterbox, start_within_seconds=0.0)  # type: ignore[arg-type]
     world.run(seconds=0.001)
@@ -337,7 +335,6 @@ def test_a_message_storm_ends_the_run() -> None:
         world.run(seconds=1)
 
 
-@pytest.mark.heavy
 def test_a_busy_world_that_goes_on_is_no_storm() -> None:
     world = world_of(2)
     for number in range(30):

@@ -183,7 +183,7 @@ async def test_history_compacted_while_it_was_away_is_made_up_for(own_etcd: Etcd
 
 
 @pytest.mark.trio
-@pytest.mark.long
+@pytest.mark.servers
 async def test_over_tls_with_a_certificate(tmp_path: Path) -> None:
     tls, options = tls_files(tmp_path)
     with EtcdCluster(tmp_path, tls=tls) as cluster:

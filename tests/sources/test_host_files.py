@@ -49,7 +49,7 @@ class Labels:
         await trio.sleep_forever()
 
 
-@pytest.mark.slow
+@pytest.mark.concurrent
 @pytest.mark.parametrize(
     ("vouches_for", "source", "is_taken"),
     [("nothing", str, False), ("backends", str, False), ("everything", str, True), ("nothing", Labels, True)],

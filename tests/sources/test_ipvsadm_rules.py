@@ -105,7 +105,6 @@ def test_a_line_that_cannot_be_carried_out_is_named() -> None:
         read_rules("-A -t 11.0.0.1:80\n-a -t 11.0.0.1:80 -r 10.0.0.5 -w x", PATH)
 
 
-@pytest.mark.heavy
 @given(tables())
 def test_every_service_is_a_vip_or_a_problem(table: dict[Service, tuple[Destination, ...]]) -> None:
     try:

@@ -183,7 +183,6 @@ async def node_with_two_sources(cluster):
     return node, other
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("read", [*WITH_SETTINGS, file, marathon, mesos, kubernetes])
 @on_virtual_clock

@@ -167,7 +167,6 @@ def test_kinds_of_others_are_found_by_their_dotted_names(monkeypatch: pytest.Mon
         parse_source("later:x")
 
 
-@pytest.mark.heavy
 def test_file_sources_need_no_http_client_and_missing_packages_are_named() -> None:
     script = """
 import sys

@@ -5,7 +5,7 @@ The file has a line for each test function whose cases are not quick. A test wit
 
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterator
 from pathlib import Path
 from statistics import fmean
 
@@ -14,14 +14,14 @@ import pytest
 QUICK_SECONDS = 0.5
 _ROOT = Path(__file__).parents[2]
 _FILE = _ROOT / "tests/durations.txt"
-_HEADING = "# Seconds for each case of the tests that are not quick. `make durations` writes this file.\n"
+_HEADING = "# Seconds for each case of the tests that are not quick. The option --save-durations writes this file.\n"
 _NEEDS = ("kernel", "servers")
 """One function may run with a double and with the real thing, which takes longer."""
 
 
-def name_of(nodeid: str, marks: Iterable[str]) -> str:
-    needs = [need for need in _NEEDS if need in marks]
-    return " ".join([nodeid.partition("[")[0], *needs])
+def name_of(item: pytest.Item) -> str:
+    needs = [need for need in _NEEDS if item.get_closest_marker(need)]
+    return " ".join([item.nodeid.partition("[")[0], *needs])
 
 
 def load() -> dict[str, float]:
@@ -32,14 +32,17 @@ def load() -> dict[str, float]:
 class Stopwatch:
     """Gives reports their durations in real time. A guest's own figures include the waits that it has skipped."""
 
-    def pytest_runtest_logstart(self) -> None:
-        self._last = time.perf_counter()
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self, item: pytest.Item) -> Iterator[None]:
+        self._name, self._last = name_of(item), time.perf_counter()
+        return (yield)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if not hasattr(report, "node"):  # Otherwise it comes from a worker of xdist, which has timed it.
             now = time.perf_counter()
             report.duration, self._last = now - self._last, now
+            report.timed_as = self._name
 
 
 class Recorder:
@@ -50,7 +53,7 @@ class Recorder:
         self._fixtures: defaultdict[str, list[float]] = defaultdict(list)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        name = name_of(report.nodeid, report.marks)
+        name = getattr(report, "timed_as", "")  # The report of a crashed worker has none.
         if report.when != "call":
             self._fixtures[_group_of(name)].append(report.duration)
         elif report.passed:

@@ -26,6 +26,8 @@ from tests.support.descriptors import nothing_left_open
 from tests.support.tools import needs
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.quiet
+
 ROOT = pathlib.Path(cluster_namespaces.__file__).parents[2]
 NETNS = pathlib.Path("/run/netns")
 PORT = 5000

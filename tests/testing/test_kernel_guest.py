@@ -22,6 +22,8 @@ from tests.support.guests import PACKAGE_ROOT, processes_of
 from tests.support.tools import missing
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.quiet
+
 HARNESS = [sys.executable, "-m", "pyminuteman.testing.kernel_guest"]
 PANIC = ["sh", "-c", "echo c >/proc/sysrq-trigger; sleep 60"]
 

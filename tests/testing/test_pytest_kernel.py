@@ -24,6 +24,8 @@ from pyminuteman.testing import kernel_guest
 from pyminuteman.testing.pytest_kernel import is_required, require_guest
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.quiet
+
 PACKAGE_ROOT = pathlib.Path(kernel_guest.__file__).parents[2]
 COMMAND = [sys.executable, "-m", "pytest", "-p", "pyminuteman.testing.pytest_kernel", "--color=no"]
 IN_GUEST = [*COMMAND, "--kernel=uml"]

@@ -18,7 +18,7 @@ def test_it():
 """
 
 
-@pytest.mark.parametrize(("mark", "code", "tries"), [("real_time", 0, "xx"), ("long", 1, "x")], ids=["waits", "computes"])
+@pytest.mark.parametrize(("mark", "code", "tries"), [("real_time", 0, "xx"), ("dev_tools", 1, "x")], ids=["waits", "computes"])
 def test_a_test_that_fails_once(tmp_path, monkeypatch, mark, code, tries):
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     (tmp_path / "test_it.py").write_text(FAILS_ONCE.format(mark=mark))

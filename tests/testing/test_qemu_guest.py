@@ -21,7 +21,7 @@ from pyminuteman.testing.qemu_guest import Guest, run_in_guest
 from tests.support.guests import PACKAGE_ROOT, processes_of
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.second_kernel
+pytestmark = [pytest.mark.quiet, pytest.mark.second_kernel]
 
 HARNESS = [sys.executable, "-m", "pyminuteman.testing.qemu_guest"]
 EVERY_BYTE = bytes(range(256)) * 200

@@ -76,7 +76,6 @@ def test_a_claim_that_gives_only_the_kind_of_a_check_causes_no_conflict() -> Non
     assert (join([whole, bare])[1], bare.shown_check) == ((), "http")
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_node_that_starts_while_a_vips_host_is_away_gets_its_last_check_results() -> None:
     async with open_cluster() as cluster:
@@ -130,7 +129,6 @@ async def test_a_host_that_shuts_down_leaves_its_vips_and_the_status_names_what_
             await trio.sleep(90)
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_settings_that_must_be_equal_are_compared() -> None:
     def config(**names):

@@ -301,7 +301,6 @@ Claims = st.lists(
 )
 
 
-@pytest.mark.heavy
 @given(Claims, st.randoms(use_true_random=False))
 def test_the_verdict_is_the_same_in_any_order_and_accounts_for_every_claim(claims: list[Claim], rng: Any) -> None:
     policy = Policy((Rule(principal="a", vip_networks=ANYWHERE), Rule(backend_networks=ANYWHERE)))

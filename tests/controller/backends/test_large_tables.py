@@ -121,7 +121,6 @@ def test_each_copy_of_a_claim_loses_its_refused_backend():
         assert [claim.vip.backends for claim in judgement.accepted] == [(allowed,)] * 3
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_change_that_every_node_reports_takes_a_few_refreshes(monkeypatch):
     async with open_cluster() as cluster:
@@ -172,7 +171,6 @@ async def test_three_nodes_publish_a_registry_that_all_read():
         assert watcher.kernel.weights(API) == {24: 1}
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("fault", ["die", "stop reading", "withdraw"])
 @on_virtual_clock
 async def test_others_take_over_when_the_publishers_of_a_registry(fault):
@@ -195,7 +193,6 @@ async def test_others_take_over_when_the_publishers_of_a_registry(fault):
         assert watcher.kernel.weights() == {21: 1, 22: 1, 23: 1}
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("what", ["a file", "a check", "nothing"])
 @on_virtual_clock
 async def test_no_node_stands_by_where_its_next_change_could_be_its_own(what):

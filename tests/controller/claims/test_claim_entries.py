@@ -59,7 +59,6 @@ def told(table: ClaimTable, owner: NodeId, entries: dict[str, bytes]) -> ClaimTa
     return table
 
 
-@pytest.mark.heavy
 @given(
     st.lists(claims(), max_size=4, unique_by=lambda claim: (claim.vip.key, *claim.claimant)), st.randoms(use_true_random=False)
 )

@@ -104,7 +104,6 @@ async def test_local_claims_mask_store_entries() -> None:
         assert places(table) == {}
 
 
-@pytest.mark.heavy
 @pytest.mark.trio
 async def test_a_large_update_yields_and_repeating_it_decodes_nothing() -> None:
     async with stores() as (one, _):

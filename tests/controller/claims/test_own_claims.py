@@ -79,7 +79,6 @@ def test_local_only_claims_are_kept_apart() -> None:
     assert said(ClaimTable(), SourceSnapshot("a", both, "own")) == ({str(KEYS[0])}, set())
 
 
-@pytest.mark.heavy
 def test_the_claim_cache_does_not_change_the_result() -> None:
     rng, memory, claims = Random(1), ClaimCache(), ClaimTable()  # noqa: S311 - of a test
     wanted: dict[str, dict[VIPKey, VIP]] = {"a": {}, "b": {}}

@@ -98,7 +98,6 @@ async def test_a_full_store_keeps_earlier_claims_and_still_updates_them() -> Non
         assert await one.publish(claim_entries([first, third]), {}) is None  # what goes, goes first
 
 
-@pytest.mark.heavy
 @pytest.mark.trio
 async def test_a_large_overflow_costs_few_writes_and_events() -> None:
     async with publisher(own_keys_max=1000) as (one, store, log):
@@ -131,7 +130,6 @@ async def test_publishing_is_retried_when_others_may_make_room() -> None:
         assert log.texts[0].endswith("the limit is 10 (store.limits.entries_max)")
 
 
-@pytest.mark.heavy
 @pytest.mark.trio
 async def test_a_long_change_lets_others_run_and_takes_no_backend_away_before_the_new_ones_are_there() -> None:
     async with publisher(own_keys_max=30_000) as (one, store, _):

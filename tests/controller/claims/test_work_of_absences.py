@@ -70,7 +70,6 @@ def loss_of_an_eighth(size: int, shape) -> list[int]:
     return pieces + cluster.pieces(1)
 
 
-@pytest.mark.heavy
 @SHAPES
 def test_the_work_of_many_deaths_grows_no_faster_than_the_cluster_and_comes_in_pieces(shape):
     small, large = loss_of_an_eighth(48, shape), loss_of_an_eighth(192, shape)
@@ -95,7 +94,6 @@ def cost_of_a_change(size: int, shape, *, dead: int, have_leases_ended: bool = F
     return cost
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("shape", [own_backends, same_file, udp_and_hashed])
 def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
     among_few, among_many = cost_of_a_change(24, shape, dead=0), cost_of_a_change(192, shape, dead=0)
@@ -104,7 +102,6 @@ def test_a_change_visits_no_live_member_and_no_backend_of_the_dead(shape):
         assert cost_of_a_change(192, shape, dead=24, have_leases_ended=have_leases_ended) - among_many < 8 * 24
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("shape", [own_backends, same_file, udp_and_hashed])
 @pytest.mark.parametrize("have_leases_ended", [False, True])
 def test_a_change_visits_no_claim_of_hosts_that_are_only_suspected(shape, have_leases_ended):
@@ -113,7 +110,6 @@ def test_a_change_visits_no_claim_of_hosts_that_are_only_suspected(shape, have_l
     assert cost - among_live < 40 * 24
 
 
-@pytest.mark.heavy
 def test_a_change_visits_no_other_vip_of_the_dead():
     among_live = cost_of_a_change(48, own_vips, dead=0)
     assert cost_of_a_change(48, own_vips, dead=24, have_leases_ended=True) - among_live < 8 * 24
@@ -252,7 +248,6 @@ def hosts_of(cluster: Cluster):
     return hosts.reach, hosts.silent, hosts.away, hosts.returned, set(hosts.graded), hosts.dead, probed, believed
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(30))
 def test_a_decision_on_hosts_that_is_left_out_would_have_changed_nothing(seed):
     rng = seeded("decisions", seed)

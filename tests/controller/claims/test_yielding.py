@@ -75,7 +75,7 @@ async def test_nothing_happens_while_the_readings_are_equal_or_nobody_can_read()
         assert len(nodes[0].runner.parts.builder.claims) == 2
 
 
-@pytest.mark.parametrize("seconds_apart", [0, pytest.param(700, marks=pytest.mark.heavy)])
+@pytest.mark.parametrize("seconds_apart", [0, 700])
 @on_virtual_clock
 async def test_registries_that_only_share_a_name_stay_apart_and_the_status_names_the_reader(seconds_apart):
     async with readers(2) as (_, (healthy, blind)):

@@ -118,7 +118,6 @@ async def test_audits_slow_down_after_five_repairs_and_speed_up_after_a_clean_on
         assert [round(gap / 10) for gap in gaps(rig.synced_at)] == [1, 1, 1, 1, 1, 1, 2, 2, 1, 1]
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_our_own_changes_and_rare_repairs_are_no_fight() -> None:
     async with reconciling(audit_seconds=200) as rig:

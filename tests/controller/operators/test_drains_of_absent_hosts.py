@@ -64,7 +64,6 @@ async def test_a_drain_waits_for_a_host_without_its_daemon_until_it_is_dead_or_f
         assert await awaited(one, 15) == []
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("silent", "expected"), [({2}, []), ({2, 9}, ["n2"])])
 @on_virtual_clock
 async def test_an_old_death_delays_no_drain_unless_this_host_hears_nobody(
@@ -78,7 +77,6 @@ async def test_an_old_death_delays_no_drain_unless_this_host_hears_nobody(
         assert await awaited(one, 2) == expected
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_the_drain_of_a_host_that_has_left_lasts_as_long_as_its_backend(tmp_path: Path) -> None:
     async with hosts(3, tmp_path) as (cluster, nodes):
@@ -149,7 +147,6 @@ async def test_a_handshake_is_awaited_until_it_is_abandoned(tmp_path: Path) -> N
         assert await awaited(one, 3) == []
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("end", ["flush", "shutdown", "shutdown whose silence nobody sees"])
 @on_virtual_clock
@@ -180,7 +177,6 @@ async def test_a_clean_end_blocks_no_drain_but_a_crash_of_the_next_run_does(tmp_
         assert await awaited(one, 15) == ["n2"]
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("returns", [False, True])
 @on_virtual_clock
 async def test_the_note_of_a_clean_end_goes_when_its_node_returns_or_is_forgotten(tmp_path: Path, returns: bool) -> None:
@@ -199,7 +195,6 @@ async def test_the_note_of_a_clean_end_goes_when_its_node_returns_or_is_forgotte
         assert not one.runner.store.shared(leftovers.TABLE_GONE)
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_the_drain_of_a_node_covers_its_ports_only_with_the_setting(tmp_path: Path) -> None:
     async with hosts(2, tmp_path) as (_, (one, two)):

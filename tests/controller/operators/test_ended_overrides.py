@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 
-import pytest
 import trio
 
 from pyminuteman.membership import MembershipConfig
@@ -22,7 +21,6 @@ def undrained(node):
     return node.events.counts.get("undrained", 0)
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_host_that_was_off_for_days_brings_back_only_what_still_holds(tmp_path, monkeypatch):
     async with open_cluster() as cluster:

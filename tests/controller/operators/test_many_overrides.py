@@ -56,7 +56,7 @@ async def test_undone_drains_leave_room_and_stay_undone_for_a_host_that_was_off(
 
 
 @needs_etcd
-@pytest.mark.long
+@pytest.mark.servers
 @pytest.mark.trio
 async def test_undone_drains_leave_room_in_etcd():
     async with etcd_nodes(limits=LIMITS) as nodes:

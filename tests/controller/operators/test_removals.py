@@ -52,7 +52,6 @@ async def test_backends_stay_on_the_hosts_of_which_a_source_knows_nothing() -> N
         assert await weights_after(on_hosts(11, principal="another")) == {11: 1}
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("vips", "weights"), [([], None), ([vip(WEB, 11)], {11: 1})])
 @on_virtual_clock
 async def test_an_order_is_carried_out_everywhere_unless_a_host_has_set_a_limit(vips, weights) -> None:
@@ -64,7 +63,6 @@ async def test_an_order_is_carried_out_everywhere_unless_a_host_has_set_a_limit(
         assert "held_back" not in one.rig.events + two.rig.events
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_one_confirmation_counts_on_all_hosts_and_only_once() -> None:
     async with open_cluster() as cluster:
@@ -77,7 +75,6 @@ async def test_one_confirmation_counts_on_all_hosts_and_only_once() -> None:
             assert [node.kernel.weights() for node in nodes] == [None] * 3
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("source", "confirms", "then", "weights"),
     [
@@ -176,7 +173,6 @@ def test_an_unread_source_gives_orders_only_if_the_store_remembers_it(state) -> 
     assert removals.written_entry(sources, b"other\nfiles") == {WRITTEN: b"files"}
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_loss_that_others_hold_back_is_shown_and_cannot_be_confirmed_once_it_has_changed() -> None:
     async with open_cluster() as cluster:

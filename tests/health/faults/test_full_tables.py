@@ -10,7 +10,7 @@ from pyminuteman.testing.kernel_guest import GuestUnavailableError, run_in_guest
 from tests.support.systemd import ROOT
 from tests.support.tools import missing
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.quiet
 
 
 def test_full_tables_void_checks_and_a_busy_one_does_not() -> None:

@@ -30,7 +30,7 @@ from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 from tests.support.web_server import CUT, Answer, web_server
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.concurrent
 
 PATIENT = CheckPolicy(timeout_seconds=PATIENCE_SECONDS)
 
@@ -271,7 +271,7 @@ async def test_a_command_gets_its_arguments_without_a_shell(tmp_path):
 # Servers of Debian
 
 
-@pytest.mark.long
+@pytest.mark.servers
 def test_dns_asks_unbound_over_the_vips_protocol(tmp_path):
     (tmp_path / "unbound.conf").write_text(
         f'server:\n interface: 127.0.0.1\n username: ""\n chroot: ""\n pidfile: ""\n directory: "{tmp_path}"\n'

@@ -88,7 +88,6 @@ class LimitedCheck:
         await self.check.run()
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("address", "count"), [("127.0.0.1", 1), ("127.0.0.1", 3), ("::1", 3), ("127.0.0.1", 20)])
 @on_virtual_clock
 async def test_a_stopped_server_stays_out_returns_soon_and_gets_only_the_message(address: str, count: int) -> None:

@@ -249,7 +249,6 @@ trio.run(main)
 """
 
 
-@pytest.mark.heavy
 async def test_a_timeout_is_void_if_the_whole_process_stood_still() -> None:
     with silent_port() as server:
         command = [sys.executable, "-c", STALLING, str(server.getsockname()[1])]
@@ -302,7 +301,6 @@ def descriptors_of_a_child() -> list[str]:
     return sorted(names)
 
 
-@pytest.mark.heavy
 async def test_a_forked_child_has_none_of_the_descriptors_and_the_parent_goes_on() -> None:
     with silent_port() as silent, socket.create_server(("127.0.0.1", 0)) as server:
         gc.collect()  # what earlier tests have left must not be closed in the middle of this one
@@ -362,7 +360,6 @@ async def test_checks_in_the_thread_and_in_tasks_stay_within_one_limit(monkeypat
             assert (monitor.metrics()["running"], sum(bool(target.check.starts) for target in in_tasks.values())) == (8, 4)
 
 
-@pytest.mark.heavy
 async def test_more_checks_than_a_processor_can_make_are_reported_as_late(monkeypatch) -> None:
     monkeypatch.setattr(lateness, "_LASTING_SECONDS", 0.1)
     with closed_port() as closed:
@@ -375,7 +372,6 @@ async def test_more_checks_than_a_processor_can_make_are_reported_as_late(monkey
             await until_async(lambda: not monitor.metrics()["late"])
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_result_reaches_its_own_backend_while_the_list_keeps_changing(seed) -> None:
     dice = Random(seed)

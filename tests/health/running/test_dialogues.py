@@ -297,7 +297,6 @@ async def test_a_check_that_hangs_gives_up_its_place() -> None:
 
 
 @pytest.mark.trio
-@pytest.mark.heavy
 async def test_replies_that_wait_for_a_stalled_loop_are_limited() -> None:
     reply = OK + b"\r\n" + b"x" * 100_000 + b"ace"
     with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:

@@ -17,7 +17,6 @@ from tests.support.waiting import PATIENCE_SECONDS
 HINTS, ANSWER = b"HTTP/1.1 103 Early Hints\r\nLink: <a>\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nup"
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(("theirs", "seconds"), [(60, 8), (2, 20)])
 @on_virtual_clock
 async def test_all_the_checks_that_one_container_may_have_do_not_hide_a_backend_that_hangs(theirs, seconds) -> None:

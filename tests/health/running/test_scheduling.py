@@ -36,7 +36,6 @@ class Tasks(trio.abc.Instrument):
         self.spawned += 1
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seconds", [1, 3, 3600])
 @pytest.mark.parametrize(("hosts", "open_files"), [(1, 1024), (1, 65536), (500, 65536)])
 @on_virtual_clock
@@ -78,7 +77,6 @@ def test_the_advice_for_late_checks_fits_the_cause(waiting, fix) -> None:
     assert any(fix in text for _, text in of_backends(observation(health_metrics={"late": 3, "waiting": waiting})))
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_one_stall_makes_no_check_late() -> None:
     async with open_monitor() as monitor:

@@ -73,7 +73,6 @@ def test_announce_and_withdraw_are_idempotent(vips: VIPAddresses) -> None:
     vips.announce([])
 
 
-@pytest.mark.heavy
 def test_thousands_of_addresses_are_announced_at_once(vips: VIPAddresses) -> None:
     many = {f"11.{n // 250}.1.{n % 250 + 1}" for n in range(2000)} | {f"fd01::{n:x}" for n in range(1, 500)}
     vips.announce(many)

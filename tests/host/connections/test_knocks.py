@@ -19,7 +19,7 @@ from tests.support.host_namespaces import own_namespace
 from tests.support.tools import missing, tool
 from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.quiet
 
 TCP_REPAIR, ESTABLISHED, PORT = 19, 1, 8000
 HERE = "127.0.0.1"

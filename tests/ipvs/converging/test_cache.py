@@ -36,7 +36,6 @@ def cache() -> TableCache:
     return TableCache(FakeKernel(), EVERYTHING)
 
 
-@pytest.mark.heavy
 @given(states=st.lists(tables(), min_size=2, max_size=4), data=st.data())
 def test_incremental_packing_equals_full_packing(states: list[dict], data: st.DataObject) -> None:
     cache = TableCache(FakeKernel(), EVERYTHING)
@@ -68,7 +67,6 @@ def test_only_repacked_services_are_compared(cache: TableCache, monkeypatch: pyt
     assert cache.differing(cache.pack(desired), None) == (Snapshot.of({DNS: [A]}), Snapshot.of({DNS: [B]}))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("scope", [EVERYTHING, Scope.networks("11.0.0.0/8")])
 def test_converging_is_right_after_any_series_of_calls(scope: Scope) -> None:
     random, kernel = Random(1), FakeKernel()  # noqa: S311 - a seeded series

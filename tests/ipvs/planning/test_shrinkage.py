@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given
 
 from pyminuteman.ipvs import Destination, Scope, Service, ServiceKey, Snapshot
@@ -100,7 +99,6 @@ def test_an_empty_table_loses_nothing() -> None:
     assert (found.percent, found.exceeds(0)) == (0.0, False)
 
 
-@pytest.mark.heavy
 @given(tables(), tables())
 def test_no_more_is_lost_than_was_there_and_nothing_of_a_table_that_stays(
     one: dict[Service, tuple[Destination, ...]], other: dict[Service, tuple[Destination, ...]]

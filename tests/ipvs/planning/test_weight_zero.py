@@ -131,7 +131,6 @@ rows = st.tuples(*(st.none() | st.integers(0, 2) for _ in range(3))).map(
 services = st.builds(web, st.sampled_from(["mh", "sh", "dh", "rr"]), st.sampled_from([ServiceFlags.NONE, PORT, FALLBACK]))
 
 
-@pytest.mark.heavy
 @given(steps=st.lists(st.tuples(services, rows), min_size=2, max_size=5), drains=st.booleans())
 def test_no_client_is_refused_midway_through_a_plan(steps: list, drains: bool) -> None:
     kernel = Watched()
@@ -144,7 +143,6 @@ def test_no_client_is_refused_midway_through_a_plan(steps: list, drains: bool) -
         assert not (kernel.refused and served and before)
 
 
-@pytest.mark.heavy
 @given(desired=tables())
 def test_packing_changes_nothing(desired: dict) -> None:
     assert IPVSTable(scope=Scope.everything(), backend=FakeKernel()).pack(desired) == Snapshot.of(desired)

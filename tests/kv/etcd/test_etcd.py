@@ -28,7 +28,7 @@ from tests.support.servers.etcd_server import EtcdCluster, EtcdMember
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 __all__ = ["own_etcd", "steady_clock"]
-pytestmark = [needs_etcd, pytest.mark.trio]
+pytestmark = [pytest.mark.servers, needs_etcd, pytest.mark.trio]
 IMPATIENT = HttpOptions(timeout_seconds=0.5)
 COUNTER = SharedKey.counter("c")
 

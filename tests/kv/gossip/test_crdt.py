@@ -67,7 +67,6 @@ def agreed(one: Writer, other: Writer) -> SharedValue | None:
 # -- laws --------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.heavy
 @given(histories())
 def test_joining_is_commutative_associative_and_idempotent(history: tuple[Kind, list[State], list[State]]) -> None:
     _, (a, b, c), _ = history
@@ -88,7 +87,6 @@ def test_deltas_converge_in_any_order_and_multiplicity(history: tuple[Kind, list
     assert read(kind, together) == read(kind, whole)
 
 
-@pytest.mark.heavy
 @settings(max_examples=50)
 @given(histories())
 def test_every_living_dot_is_in_its_context(history: tuple[Kind, list[State], list[State]]) -> None:

@@ -264,7 +264,6 @@ steps = st.one_of(
 )
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("tombstones", [0, 1, 2, TOMBSTONES_KEPT])
 def test_a_follower_without_gaps_equals_its_owner_at_that_version(tombstones: int) -> None:
     """Whatever is lost, late, doubled or cut, from the owner or from another follower."""

@@ -26,6 +26,8 @@ from pyminuteman.kv.operations import Add, AddElement, SharedKey
 from tests.kv.support import EPOCH, actor, node
 from tests.support.tools import missing, needs, root
 
+pytestmark = pytest.mark.concurrent
+
 SET = SharedKey.set("hosts")
 
 
@@ -203,7 +205,6 @@ with StoreDatabase(path) as database:
 """
 
 
-@pytest.mark.heavy
 @needs(root())  # it takes a mount
 @pytest.mark.parametrize("ending", ["clean", "killed"])
 @pytest.mark.parametrize("how", ["full", "read-only"])
@@ -249,7 +250,6 @@ while True:
 """
 
 
-@pytest.mark.heavy
 def test_a_writer_that_is_killed_leaves_its_last_whole_batch(path: Path) -> None:
     rng, said = random.Random(7), 0  # noqa: S311 - reproducible
     for _ in range(5):
@@ -302,7 +302,6 @@ def calls_to_load(path: Path, nodes: int) -> int:
     return sum(function.callcount for function in profile.getstats())
 
 
-@pytest.mark.heavy
 def test_loading_a_hundred_thousand_entries_takes_a_few_calls_for_each(tmp_path: Path) -> None:
     few, many = calls_to_load(tmp_path / "few.db", 50), calls_to_load(tmp_path / "many.db", 500)
     assert many < 11 * few, "ten times the entries take ten times the work"

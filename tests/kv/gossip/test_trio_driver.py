@@ -34,6 +34,8 @@ from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
+pytestmark = pytest.mark.concurrent
+
 CONTACT = Endpoint("127.0.0.1", 1)
 FLAG = SharedKey.flag("drain")
 
@@ -114,7 +116,6 @@ async def test_entries_replicate_and_vanish_when_their_owner_leaves() -> None:
         assert is_a_store(stores[0]).problem == ""
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_what_the_network_loses_is_repaired() -> None:
     async with a_cluster(4, loss=0.2) as cluster:
@@ -137,7 +138,6 @@ async def test_a_large_write_goes_over_in_parts() -> None:
         await until_async(lambda: len(late.entries()) == 3000)
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_node_cut_off_from_all_keeps_what_it_has_and_says_why_it_may_be_old() -> None:
     async with a_cluster(3) as cluster:

@@ -71,7 +71,6 @@ def roundtrip(said: Iterable[Message], sender: Peer | None, limit: int = LIMIT) 
     return [unpack(datagram) for datagram in datagrams], [unpack(stream, stream=True) for stream in streams]
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("kind", BY_TYPE, ids=lambda kind: kind.__name__)
 @given(data=st.data(), sender=st.none() | peers)
 def test_every_message_comes_back_as_it_was(kind: type[Any], data: st.DataObject, sender: Peer | None) -> None:
@@ -91,7 +90,6 @@ def test_ids_come_back_on_both_sides_of_255_bytes(count: int) -> None:
     assert list(datagram.messages) == [request]
 
 
-@pytest.mark.heavy
 @given(st.lists(messages, max_size=12), st.none() | peers, st.sampled_from([500, LIMIT, 8900]))
 def test_several_go_in_one_datagram_in_order(said: list[Message], sender: Peer | None, limit: int) -> None:
     datagrams, streams = roundtrip(said, sender, limit)
@@ -216,7 +214,6 @@ def test_the_summary_of_a_large_table_fits_a_datagram() -> None:
     assert (len(datagrams), len(streams)) == (1, 0)
 
 
-@pytest.mark.heavy
 def test_tcp_takes_a_large_cluster_in_a_few_payloads() -> None:
     records = tuple(encoded(number, 1000) for number in range(20_000))
     datagrams, streams = roundtrip([Records(records)], peer())
@@ -410,7 +407,6 @@ def test_more_is_allowed_over_tcp() -> None:
         unpack(b"\1" + bytes(STREAM_MAX_BYTES), stream=True)
 
 
-@pytest.mark.heavy
 @given(st.lists(messages, min_size=1, max_size=4), peers)
 def test_a_payload_that_is_cut_short_is_refused_or_says_less(said: list[Message], sender: Peer) -> None:
     for payload in pack(said, sender, limit=LIMIT)[0]:

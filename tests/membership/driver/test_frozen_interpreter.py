@@ -19,6 +19,8 @@ from tests.support.cluster.standstill import SECONDS
 from tests.support.members import NodeProcess
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.quiet
+
 
 def start_freezing(command: list[str], **more: Any) -> subprocess.Popen[str]:
     return subprocess.Popen(

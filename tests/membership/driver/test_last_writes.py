@@ -23,7 +23,6 @@ def with_connect_delay(cluster, seconds, **more):
     return open_membership(**arguments)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("leave_at_end", [True, False])
 @on_virtual_clock
 async def test_slow_transfers_are_finished(leave_at_end, caplog):

@@ -32,7 +32,7 @@ def stack() -> Iterator[ExitStack]:
         yield opened
 
 
-@pytest.mark.slow
+@pytest.mark.concurrent
 def test_a_flood_is_served_at_normal_priority_and_real_time_priority_returns(stack: ExitStack) -> None:
     setting, thread = start(stack)
     assert os.sched_getscheduler(thread) == os.SCHED_FIFO
@@ -48,7 +48,7 @@ def test_a_flood_is_served_at_normal_priority_and_real_time_priority_returns(sta
     assert other.hear_next(ProbeReply) == ProbeReply(8)
 
 
-@pytest.mark.slow
+@pytest.mark.concurrent
 def test_inherited_real_time_priority_is_limited_too(stack: ExitStack) -> None:
     def start_from_realtime_thread() -> tuple[Setting, int]:
         assert take_realtime_priority(2, hand_on=True).granted
@@ -62,8 +62,7 @@ def test_inherited_real_time_priority_is_limited_too(stack: ExitStack) -> None:
     assert os.sched_getparam(thread).sched_priority == 2
 
 
-@pytest.mark.heavy
-@pytest.mark.slow
+@pytest.mark.concurrent
 @needs(root())  # else there is nothing to give up
 @pytest.mark.usefixtures("stack")
 def test_priority_that_cannot_be_taken_back_is_no_longer_granted() -> None:
@@ -122,7 +121,7 @@ print(reason_of(errno.EPERM))
     assert done.stdout.startswith("not permitted"), done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.concurrent
 @needs(root())
 def test_the_capability_counts_only_in_the_initial_user_namespace() -> None:
     program = """

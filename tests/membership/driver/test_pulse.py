@@ -50,6 +50,8 @@ from tests.membership.support import make_record
 from tests.support.messages import node_id
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.quiet
+
 hasty = pytest.mark.parametrize("config", [HASTY], ids=["hasty"])
 
 

@@ -275,7 +275,6 @@ def rollbacks_in(caplog: pytest.LogCaptureFixture) -> int:
     return sum("rolled back to a snapshot" in message for message in caplog.messages)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("hosts", "lost", "away"), [(2, 1, 0), (2, 150, 3600), (3, 1, 0), (3, 20, 5), (3, 120, 5), (10, 1, 0), (10, 20, 5)]
 )
@@ -297,7 +296,6 @@ async def test_the_writes_after_a_rollback_replace_those_of_the_lost_time(
             assert {other.membership.me.epoch for other in cluster.others} == {EPOCH}
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_node_that_the_others_have_forgotten_rejoins(monkeypatch: pytest.MonkeyPatch) -> None:
     async with in_memory(monkeypatch, config=replace(MembershipConfig(), forget_after_seconds=60)).of(3) as cluster:
@@ -310,7 +308,6 @@ async def test_a_node_that_the_others_have_forgotten_rejoins(monkeypatch: pytest
             await cluster.write(host, backend=b"restored")
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("lost", [2, 120])
 @on_virtual_clock
 async def test_a_snapshot_may_be_older_than_a_restart(monkeypatch: pytest.MonkeyPatch, lost: float) -> None:
@@ -326,7 +323,6 @@ async def test_a_snapshot_may_be_older_than_a_restart(monkeypatch: pytest.Monkey
             assert not host.ring.boot.startswith(restored(8)), "it would go on repeating counters"
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_each_rollback_to_one_snapshot_ends_with_another_boot_id_and_epoch(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -342,7 +338,7 @@ async def test_each_rollback_to_one_snapshot_ends_with_another_boot_id_and_epoch
     assert (len(boots), len(epochs), rollbacks_in(caplog)) == (4, 4, 3)
 
 
-@pytest.mark.slow
+@pytest.mark.concurrent
 @pytest.mark.trio
 async def test_a_node_rejoins_on_real_sockets(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     async with Cluster(monkeypatch, None).of(3) as cluster:
@@ -379,7 +375,6 @@ class Recorder(MemoryNetwork):
         return count
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_replays_renew_nothing_and_cause_no_flood_even_if_they_are_reports(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -408,7 +403,6 @@ async def test_replays_renew_nothing_and_cause_no_flood_even_if_they_are_reports
     assert rollbacks_in(caplog) == 1
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seconds", [0.5, 5, 200])
 @on_virtual_clock
 async def test_a_node_that_was_only_silent_renews_nothing_even_if_old_datagrams_arrive_after_it(

@@ -61,7 +61,6 @@ def pieces(data: bytes, sizes: list[int]) -> list[bytes]:
     return [piece for start, end in itertools.pairwise([*cuts, len(data)]) if (piece := data[start:end])]
 
 
-@pytest.mark.heavy
 @both
 @given(
     st.lists(st.binary(min_size=1, max_size=100), max_size=6),

@@ -44,6 +44,8 @@ from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
+pytestmark = pytest.mark.concurrent
+
 
 async def read(inbox: trio.abc.ReceiveChannel[Notification], kind: Any, seconds: float = 20.0) -> Any:
     """The next notification of a kind."""
@@ -54,7 +56,6 @@ async def read(inbox: trio.abc.ReceiveChannel[Notification], kind: Any, seconds:
     raise AssertionError("it ended")
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_all_members_see_each_other() -> None:
     async with a_cluster(8) as cluster:
@@ -268,7 +269,6 @@ async def test_two_of_one_name_are_a_conflict() -> None:
                 assert {conflict.record.endpoint.port, conflict.other.endpoint.port} == {2, 9}
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_with_keys_and_without_the_right_one() -> None:
     key = Key.generate()
@@ -343,7 +343,6 @@ async def test_garbage_is_counted_and_answered_by_nothing() -> None:
         assert numbers["refused_size_total"] + numbers["refused_format_total"] == 2
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_flood_stops_neither_heartbeats_nor_other_tasks() -> None:
     async with a_cluster(3) as cluster:
@@ -377,7 +376,6 @@ async def test_nonsense_over_tcp_from_a_holder_of_the_key() -> None:
         assert cluster.nodes[0].metrics()["datagrams_malformed_total"] == 1
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_what_cannot_be_packed_is_a_fault_and_is_dropped(caplog: pytest.LogCaptureFixture) -> None:
     async with a_cluster(1) as cluster:
@@ -472,7 +470,6 @@ async def test_the_state_directory_keeps_id_epoch_and_members(tmp_path: Path) ->
         assert {member.record.endpoint.port for member in state.saved_members()} == {1, 2, 3}
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_members_are_stored_while_it_runs_and_after_a_cancellation(tmp_path: Path) -> None:
     async with a_cluster(2) as cluster:

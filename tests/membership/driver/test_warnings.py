@@ -107,7 +107,7 @@ def test_a_member_may_join_again_and_again():
     assert not any(joins.is_in_vain(make_peer(1).id, now) for now in range(20))
 
 
-@pytest.mark.slow
+@pytest.mark.concurrent
 def test_other_threads_meet_no_error_that_only_trio_has():
     with ThreadPoolExecutor() as threads, open_membership(name="a", bind="127.0.0.1:0") as member:
         waiting = threads.submit(member.wait_joined)

@@ -309,7 +309,6 @@ datagrams = st.builds(
 )
 
 
-@pytest.mark.heavy
 @settings(suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.large_base_example])
 @given(st.lists(st.tuples(datagrams, st.sampled_from([0.0, 0.001, 0.1, 1.0, 40.0])), min_size=1, max_size=25))
 def test_arbitrary_messages_are_survived_and_get_valid_replies(story: list[tuple[Received, float]]) -> None:
@@ -435,7 +434,6 @@ async def test_row_10_a_silent_or_slow_connection_is_closed() -> None:
     assert server.taken == []
 
 
-@pytest.mark.heavy
 @in_jumping_time
 async def test_row_10_one_source_does_not_take_all_places() -> None:
     server = Listener()

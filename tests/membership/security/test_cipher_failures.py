@@ -22,7 +22,7 @@ from tests.membership.pulses import KEY
 from tests.support.memory_transport import MemoryNetwork
 from tests.support.waiting import until_async
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.concurrent
 
 PRELUDE = """
 import ctypes, trio
@@ -48,7 +48,6 @@ def run(program: str) -> subprocess.CompletedProcess[str]:
     return done
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("before", ["", "Key.generate = lambda: KEY"], ids=["all", "the C module alone"])
 def test_a_node_does_not_start_without_its_cipher(before: str) -> None:
     """If Python's ``hmac`` uses the same libcrypto, it fails first, when it makes the id of a new key."""
@@ -79,7 +78,6 @@ trio.run(main)
     assert "OpenSSL 3.0 or later" in done.stdout
 
 
-@pytest.mark.heavy
 def test_a_later_failure_in_the_pulse_is_counted_and_logged_once() -> None:
     done = run("""
 with ExitStack() as stack:

@@ -257,7 +257,6 @@ def test_row_4_a_false_length_in_a_record_is_refused(payload: bytes) -> None:
     assert peak(lambda: Record.decode(EncodedRecord(node_id(1), 1, 1, payload[1:]))) < 1_000_000
 
 
-@pytest.mark.heavy
 def test_row_4_the_largest_payload_takes_a_bounded_multiple_of_its_size() -> None:
     size = STREAM_MAX_BYTES // 16  # an eighth of a second; the largest takes sixteen times as much of both
     payload = b"\x01\x92\x23\xc6" + size.to_bytes(4, "big") + bytes(size)

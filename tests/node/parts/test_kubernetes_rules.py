@@ -40,7 +40,6 @@ def refused(config: Configuration, address: str, backend: str) -> list[str]:
     return [refusal.reason.name for refusal in policy_of(config).judge(claims).refusals]
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("address", "backend", "reasons"),
     [

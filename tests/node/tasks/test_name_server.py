@@ -120,7 +120,7 @@ async def test_an_address_that_is_not_there_yet_is_retried_without_blocking(monk
 
 
 @pytest.mark.trio
-@pytest.mark.long
+@pytest.mark.servers
 async def test_a_resolver_that_forwards_the_zone_and_validates_has_the_names(tmp_path: Path) -> None:
     """unbound, with the line that docs/names.md gives for it."""
     with ExitStack() as stack:

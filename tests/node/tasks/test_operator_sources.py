@@ -59,7 +59,6 @@ async def test_labels_gain_nothing_when_their_node_has_gone(tmp_path: Path, labe
         assert "Rename this source" in await texts(a, "settings")
 
 
-@pytest.mark.heavy
 async def test_labels_gain_nothing_from_a_flag_of_the_same_name(tmp_path: Path, labels: str) -> None:
     async with daemon(tmp_path / "c") as c:
         async with daemon(tmp_path / "b", labels, c):

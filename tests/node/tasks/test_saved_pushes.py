@@ -84,7 +84,6 @@ async def test_the_file_counts_when_the_store_is_behind_it(tmp_path: Path) -> No
         assert (state_of(node), accepted(node)) == (NEW, {"tcp://11.0.0.2:80"})
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("has_serial", [False, True], ids=["pushed to a release that saves nothing", "the file is an old one"])
 async def test_a_stale_file_brings_nothing_back(tmp_path: Path, has_serial: bool) -> None:
     async with started(tmp_path) as node:
@@ -130,7 +129,6 @@ async def test_a_push_that_cannot_be_saved_applies_and_is_saved_later(tmp_path: 
     assert (tmp_path / FILE).is_file()
 
 
-@pytest.mark.heavy
 async def test_a_push_that_a_reboot_has_lost_is_reported(tmp_path: Path) -> None:
     state = tmp_path / "a"
     async with daemon(tmp_path / "peer") as peer:

@@ -20,6 +20,8 @@ from tests.api.double import Double
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 
+pytestmark = pytest.mark.dev_tools
+
 TOKEN = "0123456789abcdef-read"  # noqa: S105 - of this test
 
 

@@ -17,6 +17,8 @@ from tests.support.running_demo import running_demo
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 
+pytestmark = pytest.mark.servers
+
 NAMES = [f"n{number}" for number in range(5)]
 SECONDS = PATIENCE_SECONDS
 STATES = """return Object.fromEntries([...document.querySelectorAll('.node')].map(

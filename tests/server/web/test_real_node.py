@@ -20,10 +20,10 @@ from tests.support.page_node import PageNode, backends_of, page_node, title_of, 
 from tests.support.tools import tool
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.servers
+
 PHONE, DESKTOP = (390, 720), (1280, 720)
-ON_BOTH = pytest.mark.parametrize(
-    "window", [pytest.param(PHONE, id="phone"), pytest.param(DESKTOP, id="desktop", marks=pytest.mark.lengthy)]
-)
+ON_BOTH = pytest.mark.parametrize("window", [pytest.param(PHONE, id="phone"), pytest.param(DESKTOP, id="desktop")])
 PUT = "const at = document.querySelector(arguments[0]); at.value = arguments[1]; at.dispatchEvent(new Event(arguments[2]))"
 LINE = "[...document.querySelectorAll('.vip')].find((line) => line.querySelector('.name').textContent === arguments[0])"
 ANSWERS = "performance.getEntriesByType('resource').filter((entry) => entry.name.includes('/v1/'))"
@@ -113,7 +113,7 @@ def windows(page: Browser) -> Iterator[str]:
     ("window", "known"),
     [
         pytest.param(PHONE, "1 of 2 backends in use", id="phone"),
-        pytest.param(DESKTOP, "All is well", id="desktop", marks=pytest.mark.lengthy),
+        pytest.param(DESKTOP, "All is well", id="desktop"),
     ],
 )
 def test_the_first_line_says_that_the_daemon_is_frozen(
@@ -259,7 +259,6 @@ def test_the_filter_knows_states_ignores_accents_and_can_be_cleared(
     assert find("cafe") == find("CAFÉ") == [vip_of(number) for number in range(3, 300, 50)]
 
 
-@pytest.mark.lengthy
 def test_ten_tabs_work_hidden_or_side_by_side(page: Browser, few: PageNode) -> None:
     with windows(page) as first:
         show(page, few, PHONE)

@@ -369,7 +369,6 @@ async def test_services_over_the_limit_are_reported(consul: ConsulDouble, monkey
         assert [problem.where for problem in state.problems] == ["service b", "service c"]
 
 
-@pytest.mark.heavy
 @pytest.mark.trio
 async def test_more_than_a_hundred_queries_are_open_at_once(consul: ConsulDouble) -> None:
     for number in range(110):

@@ -70,7 +70,7 @@ def _soon_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "_LEAVING_SECONDS", 0.2)
 
 
-@pytest.fixture(params=["double", "dockerd"])
+@pytest.fixture(params=["double", pytest.param("dockerd", marks=pytest.mark.servers)])
 def engine(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue(request.param)
 

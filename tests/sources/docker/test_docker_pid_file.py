@@ -51,7 +51,6 @@ def test_an_engine_that_has_only_broken_off_is_tried_after_a_while(path: Path) -
     assert seconds(path) == pytest.approx(30, abs=1)
 
 
-@pytest.mark.heavy
 def test_a_stopped_engine_is_not_retried_until_it_restarts(path: Path) -> None:
     assert seconds(path, Path.unlink) == 3600
     path.write_text("1")

@@ -357,7 +357,6 @@ KEYS = st.sampled_from(
 VALUES = st.sampled_from(["tcp://11.0.0.1:80", "tcp://web:80", "web:80", "80", "53/udp", "web"]) | st.text(max_size=100)
 
 
-@pytest.mark.heavy
 @given(st.lists(st.dictionaries(KEYS | st.builds("minuteman.{}".format, st.text()), VALUES), max_size=3))
 def test_arbitrary_labels_give_a_state_with_printable_problems(found: list[dict[str, str]]) -> None:
     state = state_of(*(container(f"c{at}", labels) for at, labels in enumerate(found) if has_claims(labels.items())))
@@ -372,7 +371,6 @@ JSON = st.recursive(
 )
 
 
-@pytest.mark.heavy
 @given(st.dictionaries(st.sampled_from(["State", "HostConfig", "NetworkSettings", "Name"]), JSON), st.data())
 def test_whatever_the_engine_says_is_read_or_refused(odd: dict[str, Any], data: st.DataObject) -> None:
     said = answer()

@@ -95,7 +95,6 @@ async def watching(directory: Path) -> AsyncIterator[Engine]:
                 yield engine
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_a_new_container_has_weight_0_until_it_listens_or_five_minutes_have_passed(tmp_path: Path) -> None:
     async with watching(tmp_path) as engine:

@@ -105,7 +105,6 @@ async def test_a_name_is_followed_within_seconds(monkeypatch: pytest.MonkeyPatch
             assert hosts.answer("db").addresses == (f"10.0.0.{number}",)
 
 
-@pytest.mark.heavy
 @on_virtual_clock
 async def test_many_names_take_turns_and_a_new_one_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     names = {f"n{number}": ["10.0.0.1"] * (number % 2) for number in range(1000)}
@@ -122,7 +121,6 @@ async def test_many_names_take_turns_and_a_new_one_does_not_wait(monkeypatch: py
         assert "new" in resolver.asked
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("addresses", [["10.0.0.1"], []], ids=["known", "unknown"])
 @pytest.mark.parametrize(("count", "lookups_min"), [(25, 11), (50, 5), (100, 2)])
 @on_virtual_clock

@@ -78,7 +78,7 @@ async def double() -> AsyncIterator[DoubleCluster]:
         yield cluster
 
 
-@pytest.fixture(params=["double", "real"])
+@pytest.fixture(params=["double", pytest.param("real", marks=pytest.mark.servers)])
 def cluster(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue(request.param)
 
@@ -496,7 +496,7 @@ async def test_the_account_of_the_page_reads_services(server: KubernetesServer, 
         await cluster.clean()
 
 
-@pytest.mark.long
+@pytest.mark.servers
 @pytest.mark.trio
 async def test_a_server_whose_etcd_is_frozen_is_reported(real: RealCluster, server: KubernetesServer) -> None:
     """It goes on serving watches from its cache."""

@@ -60,7 +60,6 @@ def running(name: str, **changes: Any) -> dict[str, Any]:
 # -- polling -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.heavy
 async def test_the_state_of_the_local_agent_is_polled_and_told_when_it_changes() -> None:
     double = MesosDouble()
     double.state = NAMED

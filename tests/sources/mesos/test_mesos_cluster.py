@@ -23,6 +23,8 @@ from tests.support.mesos.tasks import FIRST, HOSTS, MASTER, SECOND, Task
 from tests.support.tools import missing
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.concurrent
+
 Cluster = RealCluster | DoubleCluster
 
 WEB_1 = Task("web.1", FIRST, (31001,), "/web:80")
@@ -73,7 +75,7 @@ async def running(readers: list[Reader]) -> AsyncIterator[None]:
         nursery.cancel_scope.cancel()
 
 
-@pytest.fixture(params=["double", "real"])
+@pytest.fixture(params=["double", pytest.param("real", marks=pytest.mark.servers)])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
     if request.param == "double":
         with double_cluster() as double:

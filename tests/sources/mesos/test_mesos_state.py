@@ -276,7 +276,6 @@ READERS: list[tuple[Any, Callable[[Any], MesosState]]] = [
 ]
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("which", range(len(READERS)))
 @given(data=st.data())
 def test_a_corrupt_document_raises_or_is_partly_skipped(which: int, data: st.DataObject) -> None:

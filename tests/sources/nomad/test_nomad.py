@@ -19,6 +19,8 @@ from tests.support.servers.http_double import open_http_double
 from tests.support.tools import needs
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.concurrent
+
 WEB = {"web": ["minuteman.vip=tcp://web:80"]}
 SHARED = "minuteman.vip=tcp://11.0.0.1:80"
 
@@ -84,7 +86,7 @@ class Reader:
         return {str(backend.key) for vip in vips for backend in vip.backends if backend.is_halted}
 
 
-@pytest.fixture(params=["double", pytest.param("real", marks=needs(why_no_cluster_namespaces()))])
+@pytest.fixture(params=["double", pytest.param("real", marks=[pytest.mark.servers, needs(why_no_cluster_namespaces())])])
 def nomad(request, tmp_path):
     if request.param == "real":
         with real_nomad(tmp_path, has_bridges="bridges" in request.fixturenames) as real:

@@ -173,7 +173,6 @@ def test_names_land_no_further_from_their_hash_than_a_search_goes(monkeypatch: p
     assert allocation.address("16") == IPV4_RANGE.address(7 + 15)
 
 
-@pytest.mark.heavy
 def test_names_that_all_collide_come_and_go_with_little_work() -> None:
     """Anybody who may choose thousands of names may choose them so. A scan for each place that is left took seconds."""
     allocation = Allocation(IPV4_RANGE, lambda _name: 7)

@@ -330,7 +330,6 @@ Steps = st.lists(
 )
 
 
-@pytest.mark.heavy
 @given(Steps)
 def test_an_incremental_table_equals_a_fresh_one(steps: list[tuple[str, Any, Any]]) -> None:
     desired = DesiredTable(own_addresses=["10.0.0.1"], book=AddressBook([TINY, TINY6]))

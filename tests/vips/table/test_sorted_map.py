@@ -9,7 +9,6 @@ import pytest
 from pyminuteman.vips.table.sorted_map import SortedMap, differing
 
 
-@pytest.mark.heavy
 def test_a_sorted_map_matches_a_dict_and_old_versions_are_unchanged() -> None:
     rng = Random(1)  # noqa: S311 - of a test
     known: dict[int, str] = {}

@@ -140,7 +140,6 @@ async def outcome(cluster):
     return found
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(6))
 @on_virtual_clock
 async def test_any_series_of_changes_ends_in_the_table_and_the_checks_of_a_fresh_node(seed):
@@ -191,7 +190,6 @@ async def calls_for_one_change(source, check, size):
     return count
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("source", [PushSource, Registry])
 @pytest.mark.parametrize("check", [None, HealthCheck("syn", port=9000)], ids=["the default check", "their own check"])
 @on_virtual_clock
