@@ -10,7 +10,7 @@ build_library() {
     cc -O2 -shared -fPIC -Wl,-z,now -o "$into/host_calls.new" $sources
     mv "$into/host_calls.new" "$into/host_calls.so" # a guest may be running with the old one
 }
-sources="tests/support/guest/clock.c tests/support/guest/forks.c tests/support/guest/registers.c"
+sources="$(printf 'tests/support/guest/%s.c ' clock faults forks registers)"
 
 if [ -e "$into/linux.uml" ] && [ -e "$into/host_calls.so" ]; then
     [ -z "$(find $sources -newer "$into/host_calls.so")" ] || build_library

@@ -2,9 +2,12 @@
  * vector registers and writes them back (userspace() in arch/um/os-Linux/skas/process.c). Most writes change nothing, and they
  * take a sixth of a system call's time. This leaves those out. */
 #define _GNU_SOURCE
+#include "faults.h"
+
 #include <dlfcn.h>
 #include <elf.h>
 #include <linux/ptrace.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <string.h>
 #include <sys/types.h>
@@ -23,7 +26,7 @@ static struct registers {
 	char state[STATE_MAX_BYTES];
 } slots[SLOTS];
 
-static long (*real_ptrace)(int, pid_t, void *, void *);
+static ptrace_call *real_ptrace;
 
 __attribute__((constructor)) static void find_ptrace(void)
 {
@@ -50,8 +53,21 @@ long ptrace(int request, pid_t pid, void *address, void *data)
 	struct registers *known = &slots[(unsigned)pid % SLOTS];
 	const struct iovec *state = data;
 
-	if (request == PTRACE_GETREGS || request == PTRACE_SETREGS || request == PTRACE_GETSIGINFO)
+	if (request == PTRACE_GETREGS || request == PTRACE_SETREGS || request == PTRACE_GETSIGINFO) {
+		long result = real_ptrace(request, pid, address, data);
+		note_reply(request, data);
+		return result;
+	}
+	if (request == PTRACE_CONT && data == (void *)SIGSEGV && answer_fault(pid, real_ptrace))
+		return 0;
+	/* This only runs the kernel's own stub, which is compiled without vector instructions (arch/x86/Makefile.um). */
+	if (request == PTRACE_CONT && !data)
 		return real_ptrace(request, pid, address, data);
+	if (request == PTRACE_GETREGSET && address == VECTORS && known->pid == pid && known->bytes <= state->iov_len) {
+		memcpy(state->iov_base, known->state, known->bytes);
+		((struct iovec *)data)->iov_len = known->bytes;
+		return 0;
+	}
 	if (request == PTRACE_SETREGSET && address == VECTORS && state->iov_len <= STATE_MAX_BYTES) {
 		if (!is_same(known, pid, state))
 			remember(known, pid, state, true);
@@ -59,7 +75,7 @@ long ptrace(int request, pid_t pid, void *address, void *data)
 	}
 	if (known->pid == pid) {
 		known->pid = 0;
-		/* PTRACE_CONT only runs the kernel's own stub, and the registers are written again after that. */
+		/* PTRACE_CONT runs the kernel's own signal handler, and the registers are written again after that. */
 		if (known->is_unwritten && request != PTRACE_CONT && pid != 0 &&
 		    real_ptrace(PTRACE_SETREGSET, pid, VECTORS, &(struct iovec){ known->state, known->bytes }) != 0)
 			return -1;
