@@ -1,4 +1,4 @@
-"""Derives the marks ``servers``, ``variant``, ``real_time`` and ``quick`` from a test's fixtures, other marks and duration."""
+"""Derives the marks ``servers``, ``variant``, ``real_time``, ``quick`` and ``costly`` from what a test needs and takes."""
 
 import re
 from functools import cache
@@ -14,6 +14,7 @@ _BEYOND_MAKE_TEST = ("servers", "dev_tools", "quiet", "variant")
 _NOT_INSTALLED = re.compile(r"^pytestmark = .*\bmark\.(servers|dev_tools)\b", re.MULTILINE)
 _QUICK_ON_A_KERNEL_SECONDS = 3.0
 """In a guest, it takes that long to start a few programs."""
+_COSTLY_SECONDS = 30.0
 _saved_durations = cache(durations.load)
 
 
@@ -57,6 +58,8 @@ def is_plain(item: pytest.Item) -> bool:
 
 
 def is_quick(item: pytest.Item) -> bool:
+    if has_any(item, "any_kernel"):  # They run in a guest, because this machine's kernel may lack what they test.
+        return False
     if is_plain(item):
         return seconds_of(item) < durations.QUICK_SECONDS
     if has_any(item, *_BEYOND_MAKE_TEST):
@@ -64,7 +67,14 @@ def is_quick(item: pytest.Item) -> bool:
     return has_any(item, "only_ipvs") and seconds_of(item) < _QUICK_ON_A_KERNEL_SECONDS
 
 
-MARKS = {"servers": needs_a_server, "variant": is_variant, "real_time": is_real_time, "quick": is_quick}
+def is_costly(item: pytest.Item) -> bool:
+    """Whether it keeps other projects' servers busy in a guest for so long that CI has no time for it."""
+    if not has_any(item, "kernel"):
+        return False
+    return has_any(item, "servers") and seconds_of(item) > _COSTLY_SECONDS
+
+
+MARKS = {"servers": needs_a_server, "variant": is_variant, "real_time": is_real_time, "quick": is_quick, "costly": is_costly}
 """Each may depend on those before it."""
 
 

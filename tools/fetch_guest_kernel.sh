@@ -13,7 +13,7 @@ build_library() {
 sources="$(printf 'tests/support/guest/%s.c ' clock faults forks registers)"
 
 if [ -e "$into/linux.uml" ] && [ -e "$into/host_calls.so" ]; then
-    [ -z "$(find $sources -newer "$into/host_calls.so")" ] || build_library
+    [ -z "$(find tests/support/guest -newer "$into/host_calls.so")" ] || build_library
     exit 0
 fi
 [ "$(uname -m)" = x86_64 ] && command -v apt-get >/dev/null && command -v linux.uml >/dev/null || exit 0

@@ -30,7 +30,7 @@ from parso.tree import NodeOrLeaf
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("ipvs", "membership", "kv", "controller", "vips", "health", "sources")
 PYTEST = (
-    *(sys.executable, "-m", "pytest", "-q", "-x", "--plain", "-m", "quick and not concurrent", "--tb=line"),
+    *(sys.executable, "-m", "pytest", "-q", "-x", "--plain", "-m", "not concurrent and (quick or not trio)", "--tb=line"),
     *("-p", "no:schemathesis", "-p", "no:xdist", "-p", "no:cacheprovider"),  # unused here, and slow to load
 )
 CONTRACTS = ("ipvs", "membership", "kv")

@@ -40,7 +40,9 @@ def main(arguments: list[str]) -> int:
         return int(code)
     if not 0 < len(failures.tests) <= REPEATS_MAX:
         return int(code)
-    same_kernel = [argument for argument in arguments if argument.startswith(("--kernel=", "--kernel-required"))]
+    same_kernel = [
+        argument for argument in arguments if argument.startswith(("--kernel=", "--kernel-required", "--real-clock"))
+    ]
     passed = {}
     for test in failures.tests:
         sys.stdout.flush()

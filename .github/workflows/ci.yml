@@ -23,7 +23,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [lint, demo, docs, test, test-long, coverage, part-tools, test-variants]
+        target: [lint, demo, docs, test, test-long, coverage, part-costly, part-tools, test-variants]
     # The tests are known to work on Debian, which has User-Mode Linux. They create namespaces and mounts, so they need privileges.
     # User-Mode Linux keeps its memory in /dev/shm, and must be able to execute it.
     container:

@@ -23,7 +23,7 @@ from tests.support.servers.docker_engine import Dockerd, open_dockerd, why_no_do
 from tests.support.tools import missing, needs
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=1800)]
+pytestmark = [pytest.mark.servers, needs(why_no_dockerd()), pytest.mark.kernel(timeout=1800)]
 
 PAGE = ROOT / "docs/how-to/deploy-with-compose.md"
 HOSTS = ("host1", "host2")

@@ -15,7 +15,7 @@ from tests.support.machines import Machines
 from tests.support.pages.operating import LONG_CONNECTIONS, WORDS, begin, halves, operate
 from tests.support.tools import tool
 
-pytestmark = pytest.mark.kernel(timeout=1200)
+pytestmark = [pytest.mark.servers, pytest.mark.kernel(timeout=1200)]
 
 
 def test_the_documented_steps_work(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from tests.support.servers.docker_engine import open_dockerd, why_no_dockerd
 from tests.support.tools import needs, tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=900)
+pytestmark = [pytest.mark.servers, pytest.mark.kernel(timeout=900)]
 
 PAGE = (Path(__file__).parents[2] / "docs/sources/nomad.md").read_text()
 SERVER, HOSTS = 0, (1, 2)

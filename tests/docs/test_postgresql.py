@@ -16,7 +16,7 @@ from tests.support.machines import Machines
 from tests.support.postgresql import Connection, DatabaseError, RoleEndpoint, programs
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=1200)
+pytestmark = [pytest.mark.servers, pytest.mark.kernel(timeout=1200)]
 
 PAGE = ROOT / "docs/how-to/postgresql.md"
 AFTER = "After a failover"

@@ -14,7 +14,7 @@ from tests.support.machines import Machines
 from tests.support.pages.operating import TUTORIAL, WORDS
 from tests.support.tools import tool
 
-pytestmark = pytest.mark.kernel(timeout=600)
+pytestmark = [pytest.mark.servers, pytest.mark.kernel(timeout=600)]
 
 PAGE = ROOT / "docs/how-to/prometheus.md"
 EACH_HOST = "Set up each host"

@@ -32,7 +32,7 @@ from tests.support.systemd import Systemd
 from tests.support.tools import needs, tool
 from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=1800)]
+pytestmark = [pytest.mark.servers, needs(why_no_dockerd()), pytest.mark.kernel(timeout=1800)]
 
 UPLINK = """set -e
 ip link add uplink type dummy && ip link set uplink up

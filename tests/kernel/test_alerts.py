@@ -22,7 +22,7 @@ from tests.support.listeners import end_listener
 from tests.support.sites.three_daemons import minuteman
 from tests.support.tools import tool
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.servers, pytest.mark.kernel]
 
 SHOP, DATABASE, BATCH = (f"tcp://11.0.0.{number}:80" for number in (1, 2, 3))
 TITLE = 'The "shop" {{ 1 }} <b>'

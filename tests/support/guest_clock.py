@@ -13,7 +13,7 @@ IS_IN_GUEST = "User Mode Linux" in Path("/proc/cpuinfo").read_text()
 @contextmanager
 def skipping_waits() -> Iterator[None]:
     """Move the guest's clock forward whenever all its processes wait. On any other kernel, this does nothing."""
-    if not IS_IN_GUEST:
+    if not IS_IN_GUEST or not Path(FILES).is_dir():  # A pytest that is started by hand in a guest has an empty /run.
         yield
         return
     switch = Path(FILES, SKIPS_WAITS)
