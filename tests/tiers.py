@@ -14,7 +14,7 @@ _BEYOND_MAKE_TEST = ("servers", "dev_tools", "quiet", "variant")
 _NOT_INSTALLED = re.compile(r"^pytestmark = .*\bmark\.(servers|dev_tools)\b", re.MULTILINE)
 _QUICK_ON_A_KERNEL_SECONDS = 3.0
 """In a guest, it takes that long to start a few programs."""
-_COSTLY_SECONDS = 30.0
+_COSTLY_SECONDS = 40.0
 _saved_durations = cache(durations.load)
 
 
@@ -68,9 +68,7 @@ def is_quick(item: pytest.Item) -> bool:
 
 
 def is_costly(item: pytest.Item) -> bool:
-    """Whether it keeps other projects' servers busy in a guest for so long that CI has no time for it."""
-    if not has_any(item, "kernel"):
-        return False
+    """Whether it keeps other projects' servers busy for so long that CI has no time for it."""
     return has_any(item, "servers") and seconds_of(item) > _COSTLY_SECONDS
 
 

@@ -28,7 +28,7 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.quiet
 
-ROOT = pathlib.Path(cluster_namespaces.__file__).parents[2]
+ROOT = pathlib.Path(cluster_namespaces.__file__).parents[3]
 NETNS = pathlib.Path("/run/netns")
 PORT = 5000
 SLEEP = ["sleep", "600"]
