@@ -21,6 +21,7 @@ import time
 from collections.abc import Iterator
 
 _PREFIX = "pmm-guest-"
+_CPUS = "/sys/devices/system/cpu"
 # One argument begins with it: UML's own setting, and the kernel's command line that QEMU is given.
 _MARKS = re.compile(f"(?:uml_dir|guest_dir)=(/[^ ]*/{_PREFIX}[^ ]*)".encode())
 # An unlocked directory without its init may be about to be locked by a process just starting.
@@ -85,15 +86,34 @@ def sweep() -> list[str]:
     return swept
 
 
-def free_cpu() -> int:
-    """The core, of those this process may use, that carries the fewest guests."""
+def claim_cpu() -> tuple[int, tuple[int, ...]]:
+    """A core for a new guest, and the descriptors that the guest must inherit in order to keep it.
+
+    Guests that start together do not see each other yet, and would all choose the same core. So the first on a core locks
+    that core's directory. If all are locked, the guest shares the one that carries the fewest.
+    """
+    cpus = _cpus_by_guests()
+    for cpu in cpus:
+        try:
+            lock = os.open(f"{_CPUS}/cpu{cpu}", os.O_RDONLY | os.O_DIRECTORY)
+        except OSError:  # a container may lack /sys
+            break
+        with contextlib.suppress(OSError):
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return cpu, (lock,)
+        os.close(lock)
+    return cpus[0], ()
+
+
+def _cpus_by_guests() -> list[int]:
+    """The cores that this process may use, beginning with the one that carries the fewest guests."""
     # Each process in a guest is one on the host too, but only one of them runs at a time. So guests are counted, not processes.
     guests: dict[int, set[str]] = {cpu: set() for cpu in sorted(os.sched_getaffinity(0))}
     for pid, _, run_dir in _of_guests():
         with contextlib.suppress(OSError):
             for cpu in os.sched_getaffinity(pid) & guests.keys():
                 guests[cpu].add(run_dir)
-    return min(guests, key=lambda cpu: len(guests[cpu]))
+    return sorted(guests, key=lambda cpu: len(guests[cpu]))
 
 
 @contextlib.contextmanager

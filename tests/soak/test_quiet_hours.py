@@ -5,7 +5,7 @@ import os
 import socket
 import time
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -34,7 +34,7 @@ class Usage:
     descriptors: int
     threads: int
     memory_bytes: int
-    state_files: frozenset[Path]
+    state_files: frozenset[Path] = field(repr=False)
     state_bytes: int
 
 
@@ -82,7 +82,8 @@ def assert_both_ways(client: socket.socket, server: socket.socket) -> None:
 
 
 @pytest.mark.kernel(timeout=4 * HOUR_SECONDS)
-def test_three_quiet_hours_break_nothing_and_leave_nothing(tmp_path: Path) -> None:
+def test_three_quiet_hours_break_nothing_and_leave_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("LD_PRELOAD", raising=False)  # It gives a daemon its memory in advance, which would hide a small leak.
     key = tmp_path / "cluster.key"
     key.touch(0o600)
     key.write_bytes(base64.b64encode(os.urandom(32)))

@@ -338,7 +338,7 @@ class TestNothingIsLeft:
         cpus = sorted(os.sched_getaffinity(0))
         with self.harness(run_base, "--cpu", str(cpus[0])):
             assert {min(os.sched_getaffinity(pid)) for pid in processes_of(run_base)} == {cpus[0]}
-            assert len(cpus) == 1 or guest_processes.free_cpu() != cpus[0]
+            assert len(cpus) == 1 or guest_processes._cpus_by_guests()[0] != cpus[0]
 
     @pytest.mark.usefixtures("guest_not_needed")
     def test_a_guest_of_many_processes_counts_as_one(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -347,7 +347,7 @@ class TestNothingIsLeft:
         cores = {0: {0, 1}} | {pid: {0} for pid, _, _ in on_core_0} | {pid: {1} for pid, _, _ in on_core_1}
         monkeypatch.setattr(guest_processes, "_of_guests", lambda: on_core_0 + on_core_1)
         monkeypatch.setattr(os, "sched_getaffinity", cores.__getitem__)
-        assert guest_processes.free_cpu() == 0
+        assert guest_processes._cpus_by_guests()[0] == 0
 
     def test_sweep_spares_a_directory_about_to_be_locked(self, run_base: pathlib.Path) -> None:
         young, old = run_base / "pmm-guest-young", run_base / "pmm-guest-old"
@@ -455,3 +455,17 @@ def test_two_guests_at_once() -> None:
     for thread in threads:
         thread.join()
     assert codes == {3: 3, 4: 4}
+
+
+@pytest.mark.usefixtures("guest_not_needed")
+def test_guests_that_start_together_get_different_cores(monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path) -> None:
+    """Neither has a process yet that the other could count."""
+    for cpu in range(2):
+        (tmp_path / f"cpu{cpu}").mkdir()
+    monkeypatch.setattr(guest_processes, "_CPUS", str(tmp_path))  # the guests of other tests have locked the real ones
+    monkeypatch.setattr(guest_processes, "_cpus_by_guests", lambda: [0, 1])
+    claims = [guest_processes.claim_cpu() for _ in range(3)]
+    for _, locks in claims:
+        for lock in locks:
+            os.close(lock)
+    assert [cpu for cpu, _ in claims] == [0, 1, 0]
