@@ -15,6 +15,8 @@ _NOT_INSTALLED = re.compile(r"^pytestmark = .*\bmark\.(servers|dev_tools)\b", re
 _QUICK_ON_A_KERNEL_SECONDS = 3.0
 """In a guest, it takes that long to start a few programs."""
 _COSTLY_SECONDS = 40.0
+_COSTLY_IN_A_GUEST_SECONDS = 20.0
+"""A guest keeps a core busy all the time, but a test on the host mostly waits for its servers."""
 _saved_durations = cache(durations.load)
 
 
@@ -69,7 +71,8 @@ def is_quick(item: pytest.Item) -> bool:
 
 def is_costly(item: pytest.Item) -> bool:
     """Whether it keeps other projects' servers busy for so long that CI has no time for it."""
-    return has_any(item, "servers") and seconds_of(item) > _COSTLY_SECONDS
+    limit = _COSTLY_IN_A_GUEST_SECONDS if has_any(item, "kernel") else _COSTLY_SECONDS
+    return has_any(item, "servers") and seconds_of(item) > limit
 
 
 MARKS = {"servers": needs_a_server, "variant": is_variant, "real_time": is_real_time, "quick": is_quick, "costly": is_costly}

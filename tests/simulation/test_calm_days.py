@@ -17,7 +17,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.variant) for seed in range(20, 60))])
+@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.variant) for seed in range(8, 60))])
 def test_harmless_events_do_no_harm(seed: int) -> None:
     outcome = run_seed(seed)
     assert not outcome.findings, "\n".join((*outcome.story[-40:], *outcome.findings))

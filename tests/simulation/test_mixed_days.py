@@ -26,7 +26,7 @@ DAYS = pytest.mark.parametrize("day", FAULTS, ids=lambda day: day.__name__)
 
 
 @DAYS
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.variant) for seed in range(4, 12))])
 def test_the_day_does_no_more_harm_than_its_fault(day, seed: int) -> None:
     assert day(seed) == []
 

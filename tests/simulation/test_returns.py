@@ -76,7 +76,7 @@ OUT_OF_ORDER = (175, 263, 326, 343)
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(25), *OUT_OF_ORDER, *(pytest.param(seed, marks=pytest.mark.variant) for seed in range(25, 76))]
+    "seed", [*range(10), *OUT_OF_ORDER, *(pytest.param(seed, marks=pytest.mark.variant) for seed in range(10, 76))]
 )
 def test_a_host_that_stayed_keeps_to_the_primary(seed: int) -> None:
     holds(run_seed(seed))

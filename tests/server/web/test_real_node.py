@@ -23,7 +23,9 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.servers
 
 PHONE, DESKTOP = (390, 720), (1280, 720)
-ON_BOTH = pytest.mark.parametrize("window", [pytest.param(PHONE, id="phone"), pytest.param(DESKTOP, id="desktop")])
+ON_BOTH = pytest.mark.parametrize(
+    "window", [pytest.param(PHONE, id="phone"), pytest.param(DESKTOP, id="desktop", marks=pytest.mark.variant)]
+)
 PUT = "const at = document.querySelector(arguments[0]); at.value = arguments[1]; at.dispatchEvent(new Event(arguments[2]))"
 LINE = "[...document.querySelectorAll('.vip')].find((line) => line.querySelector('.name').textContent === arguments[0])"
 ANSWERS = "performance.getEntriesByType('resource').filter((entry) => entry.name.includes('/v1/'))"
@@ -113,7 +115,7 @@ def windows(page: Browser) -> Iterator[str]:
     ("window", "known"),
     [
         pytest.param(PHONE, "1 of 2 backends in use", id="phone"),
-        pytest.param(DESKTOP, "All is well", id="desktop"),
+        pytest.param(DESKTOP, "All is well", id="desktop", marks=pytest.mark.variant),
     ],
 )
 def test_the_first_line_says_that_the_daemon_is_frozen(
