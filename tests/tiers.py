@@ -47,7 +47,7 @@ def is_variant(item: pytest.Item) -> bool:
 
 def is_real_time(item: pytest.Item) -> bool:
     """Whether it waits for real daemons, servers or packets, which a busy machine can starve."""
-    if has_any(item, "only_ipvs", "dev_tools"):
+    if has_any(item, "deterministic", "only_ipvs", "dev_tools"):
         return False
     if getattr(item.obj, "is_hypothesis_test", False):
         return False

@@ -17,7 +17,7 @@ from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.lan import place
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.kernel, pytest.mark.iptables]
+pytestmark = [pytest.mark.deterministic, pytest.mark.kernel, pytest.mark.iptables]
 
 CAUSES = {
     "none": "backend = []",

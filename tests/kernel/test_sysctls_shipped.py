@@ -10,7 +10,7 @@ import pytest
 from pyminuteman.host import sysctls
 from tests.support.tools import tool
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.deterministic, pytest.mark.kernel]
 
 SYSTEMD = Path(__file__).parents[2] / "contrib/systemd"
 

@@ -24,7 +24,7 @@ listen = "tcp://11.0.0.2:5432"
 backend = [{{ address = "{address}", port = 5432 }}]
 """
 MEMORY_GROWTH_MAX_BYTES = 1 << 20
-"""An arena of Python's allocator. A leak of a hundred bytes each second exceeds it."""
+"""An arena of Python's allocator. A leak of 120 bytes each second exceeds it."""
 STATE_GROWTH_MAX_BYTES = 8192
 """Two pages of the store's database."""
 
