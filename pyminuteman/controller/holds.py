@@ -151,7 +151,7 @@ def _entries_of(claims: Iterable[Claim]) -> dict[str, bytes]:
 
 
 def _held_part(claims: Iterable[Claim], vips: Mapping[VIPKey, VIP]) -> list[Claim]:
-    """These claims with only their held backends. A VIP's own check has ended with its source's listing."""
+    """These claims with only their held backends. Only the nodes that made a VIP's own check go on with it."""
     keys = {key: {backend.key for backend in vip.backends} for key, vip in vips.items()}
     parts = []
     for claim in claims:

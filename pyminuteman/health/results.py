@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
 from typing import Final
 
 NOT_MADE: Final = "the check could not be made"
 """How the reason begins when the fault is this host's, not the backend's."""
+_WRONG_REQUEST: Final = re.compile(r"\S+: answered (?!429)[34]\d\d(?:$|;|, a redirect)")
+"""A 3xx or a 4xx is about the request (RFC 9110, 15.4 and 15.5). But 429 is about the server's load (RFC 6585, 4)."""
 
 
 class Result(StrEnum):
@@ -37,3 +40,8 @@ class Obstacle(StrEnum):
 def is_answer(failure: Result | None, obstacle: Obstacle | None) -> bool:
     """Whether a failure has come from the backend's host."""
     return obstacle in {None, Obstacle.TURNED_AWAY} and failure in {Result.FAILED, Result.REFUSED}
+
+
+def blames_the_check(reason: str) -> bool:
+    """Whether a server has answered that the request of an HTTP check is wrong. Other nodes get only a failure's reason."""
+    return _WRONG_REQUEST.match(reason) is not None

@@ -194,6 +194,8 @@ class _ViewBuilder:
             return False  # the default check says nothing about UDP
         if check is not None and not check:
             return False  # it is switched off
+        if all(claim.repeatable_check for claim in claims):
+            return False  # other nodes stand in
         for backend in vip.backends:
             host = self.nodes.get(backend.agent)
             if host is not None and check is None:

@@ -10,12 +10,14 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.evidence.probe_records import HostProbes
-from pyminuteman.controller.backends.evidence.shared_results import Pair, VIPVerdict
+from pyminuteman.controller.backends.evidence.shared_results import NO_VERDICT, Pair, VIPVerdict
 from pyminuteman.controller.backends.knowledge import Knowledge
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.choosing.standing import WELL, Standing, Standings, Trouble
+from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Adjustments, Reach, Reason
 
@@ -34,6 +36,10 @@ class CheckDecision:
     of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)  # for these backends the default check does not count
     pending: frozenset[Pair] = frozenset()  # those of them that have a check, but no verdict yet
     delegated: frozenset[Pair] = frozenset()  # those that their own hosts check
+    held: frozenset[Pair] = frozenset()  # the backends that no node lists, and whose removal is held back
+    unchecked: frozenset[Pair] = frozenset()  # those whose claimants are away, with a check that no other node may make
+    stood_in: frozenset[Pair] = frozenset()  # those whose verdict comes from a stand-in
+    standing_in: Mapping[Pair, HealthCheck] = field(default_factory=dict)  # those that this node checks for their claimants
     objecting: frozenset[Pair] = frozenset()  # those to which this node objects
     objected_elsewhere: frozenset[Pair] = frozenset()  # those to which another live node objects
     objected: frozenset[Pair] = frozenset()  # those that must not come back yet, for either reason
@@ -42,6 +48,14 @@ class CheckDecision:
     copies: Mapping[str, bytes] = field(default_factory=dict)  # the entries that repeat the results of absent nodes
     faults: tuple[Fault, ...] = ()
     again_at: float = inf
+
+    def is_covered(self, pair: Pair) -> bool:
+        """Whether stand-ins would notice a change of a backend whose claimants are away."""
+        if pair in self.stood_in:
+            return True
+        if pair in self.unchecked:
+            return False
+        return self.of_vips.get(pair, NO_VERDICT).verdict is Verdict.BAD  # its first pass will count
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

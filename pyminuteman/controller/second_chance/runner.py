@@ -262,7 +262,7 @@ class SecondChance:
             outliers.samples.lose_track(self._sampled_at)
         outliers.note(segments, now)
         for segment in segments:
-            if segment.kind is SegmentKind.UNREACHABLE:
+            if segment.kind in {SegmentKind.UNREACHABLE, SegmentKind.ABSENT}:
                 note_refusal(*segment.sender)
         if reader.overflows > overflows:
             outliers.samples.lose_track(self._sampled_at)

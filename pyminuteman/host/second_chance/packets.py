@@ -18,6 +18,8 @@ COPY_BYTES: Final = 160
 _TCP, _UDP = 6, 17
 _ICMP: Final = frozenset({1, 58})
 _ICMP_HEADER_BYTES: Final = 8
+_NO_NEIGHBOUR: Final = {1: b"\x03\x01", 58: b"\x01\x03"}
+"""The type and code with which Linux reports that a neighbour does not answer (ipv4_link_failure, ip6_link_failure)."""
 _PORTS: Final = Struct(">HH")
 _SEQUENCE, _DATA_OFFSET, _FLAGS = slice(4, 8), 12, slice(13, 14)
 _FIN, _SYN, _RST, _ACK = 0x01, 0x02, 0x04, 0x10
@@ -41,6 +43,8 @@ class SegmentKind(Enum):
     RESET = auto()
     UNREACHABLE = auto()
     """It is an ICMP error about a UDP datagram, and its sender is the endpoint that cannot be reached."""
+    ABSENT = auto()
+    """Likewise, but this host has made the error, because that machine does not answer on its link. Nobody can forge that."""
 
 
 class Segment(NamedTuple):
@@ -55,7 +59,8 @@ def segment_of(packet: bytes, *, is_own: bool) -> Segment | None:
     """Read a sampled packet; None if it says nothing. ``is_own`` tells whether this host has made it."""
     protocol, source, destination, rest = _ip(packet)
     if protocol in _ICMP:
-        return _unreachable(rest[_ICMP_HEADER_BYTES:], None if is_own else source)
+        kind = SegmentKind.ABSENT if is_own and rest.startswith(_NO_NEIGHBOUR[protocol]) else SegmentKind.UNREACHABLE
+        return _error(kind, rest[_ICMP_HEADER_BYTES:], None if is_own else source)
     if protocol != _TCP or len(rest) < _TCP_HEADER_BYTES:
         return None
     sender, receiver = zip((source, destination), _PORTS.unpack_from(rest), strict=True)
@@ -75,14 +80,14 @@ def _kind(flags: int, *, has_data: bool) -> SegmentKind | None:
     return SegmentKind.FIN if flags & _FIN else None
 
 
-def _unreachable(quoted: bytes, reporter: str | None) -> Segment | None:
+def _error(kind: SegmentKind, quoted: bytes, reporter: str | None) -> Segment | None:
     protocol, source, destination, rest = _ip(quoted)
     if protocol != _UDP or len(rest) < _PORTS.size:
         return None
     if reporter not in {None, destination}:
         return None  # anybody can send such an error, so only the backend's host and this one are believed
     client, server = zip((source, destination), _PORTS.unpack_from(rest), strict=True)
-    return Segment(SegmentKind.UNREACHABLE, server, client)
+    return Segment(kind, server, client)
 
 
 def attempt_of(packet: bytes) -> Attempt | None:

@@ -95,24 +95,28 @@ def absent_nodes(observation: Observation) -> set[str]:
 
 
 def of_absent_checks(observation: Observation) -> Found:
-    """Health checks that only absent nodes can run."""
+    """Health checks that only absent nodes can run, or that no stand-in has seen pass."""
     away = absent_nodes(observation)
     if not away:
         return
     claims = observation.judgement.accepted
     covered = {(claim.vip.key, backend.key) for claim in claims if claim.node not in away for backend in claim.vip.backends}
     hosts, names = observation.nodes_by_address(), observation.names()
-    unchecked: dict[str, set[str]] = {}
+    unchecked: dict[tuple[str, bool], set[str]] = {}
     for claim in claims:
         for backend in claim.vip.backends:
-            if (claim.vip.key, backend.key) not in covered and _needs_its_claimant(claim, hosts.get(backend.agent)):
-                unchecked.setdefault(names(claim.node), set()).add(str(claim.vip.key))
-    for name, vips in sorted(unchecked.items())[:LISTED_MAX]:
-        text = (
-            f"while {name} is away, no node runs the health checks of {abbreviate(sorted(vips))}. Their last results stay in "
-            "effect. To keep a VIP checked, define it on a second node too"
-        )
-        yield "check", text
+            pair = claim.vip.key, backend.key
+            if pair in covered or observation.covered(pair):
+                continue
+            if _needs_its_claimant(claim, hosts.get(backend.agent)):
+                unchecked.setdefault((names(claim.node), bool(claim.repeatable_check)), set()).add(str(claim.vip.key))
+    for (name, has_stand_ins), vips in sorted(unchecked.items())[:LISTED_MAX]:
+        checks = f"the health checks of {abbreviate(sorted(vips))}"
+        lack = f"no node runs {checks}"
+        if has_stand_ins:
+            lack = f"no other node has seen {checks} pass on every backend, perhaps because of a firewall or an allow list"
+        remedy = "To keep a VIP checked, define it on a second node too"
+        yield "check", f"while {name} is away, {lack}. Their last results stay in effect. {remedy}"
     yield from rest("check", len(unchecked), "absent nodes have health checks that no other node runs")
 
 
@@ -121,7 +125,7 @@ def _needs_its_claimant(claim: Claim, host: Record | None) -> bool:
     if host is not None and str(host.id) == claim.node:
         return False  # it is away with its node
     if claim.check_kind is not None:
-        return bool(claim.check_kind)  # a VIP's own check never leaves the nodes that define it
+        return bool(claim.check_kind)
     return host is None and claim.vip.key.protocol is Protocol.TCP  # a member runs the default check of its own backends
 
 

@@ -134,10 +134,11 @@ def _lagging(used: Sequence[Candidate], group: Sequence[Candidate], protocol: Pr
     named = [candidate for candidate in used if Trouble.NONE < candidate.trouble <= Trouble.LAGGING]
     if not named:
         return []
+    if protocol is Protocol.UDP:
+        # An error holds for a heavy backend too. Those that could be forged have been limited where their origin is known.
+        return named[: len(used) - 1]
 
     def weight(candidate: Candidate) -> int:
-        if protocol is Protocol.UDP:
-            return 1  # the evidence is a closed port and not a sample, so it holds for a heavy backend too
         return candidate.destination.weight
 
     room = sum(map(weight, used)) - sum(map(weight, group)) / 2

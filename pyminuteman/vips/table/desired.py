@@ -308,6 +308,10 @@ class DesiredTable:
     def claims_on(self, key: VIPKey) -> Sequence[Claim]:
         return self._claims.get(key, ())
 
+    def held_backends(self, key: VIPKey) -> set[BackendKey]:
+        """The backends that a VIP has only because their removal is held back."""
+        return self._held[key].keys if key in self._held else set()
+
     def takes_connections(self, key: VIPKey, backend: BackendKey) -> bool:
         """Whether a backend was in use after the last refresh."""
         return backend in self._last_use(key).in_use

@@ -8,9 +8,10 @@ import sys
 from pyminuteman.testing.simulation.__main__ import seeds_in
 from pyminuteman.testing.simulation.runner import seed_pool
 from pyminuteman.testing.simulation.story import Story
-from tests.simulation.worlds import balancing, calm_days, definitions, look_alikes, returns
+from tests.simulation.worlds import balancing, calm_days, definitions, health_pages, look_alikes, returns
 
-WORLDS = {world.__name__.rpartition(".")[2]: world for world in (balancing, calm_days, definitions, look_alikes, returns)}
+_MODULES = balancing, calm_days, definitions, health_pages, look_alikes, returns
+WORLDS = {world.__name__.rpartition(".")[2]: world for world in _MODULES}
 
 
 def main() -> int:

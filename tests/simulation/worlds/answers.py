@@ -34,6 +34,8 @@ class _Answers:
             raise ConnectionRefused("Connection refused")
         if result is Result.FAILED:
             raise CheckFailed("answered 503")
+        status = self._machines.status(ADDRESS.get(), BackendKey(check.address, check.port))
+        check.passes(b"HTTP/1.1 %d \r\n\r\n" % status, has_ended=True)
 
     async def command(self, check: CommandCheck) -> None:
         """It asks the server that its arguments name, and does not tell why it fails."""

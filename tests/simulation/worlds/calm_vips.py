@@ -95,12 +95,15 @@ class Listed:
 
     def __init__(self, name: str, vips: Sequence[VIP]) -> None:
         self.name = name
+        self.is_readable = True
+        self._state: SourceState | None = None
+        self.list(vips)
+
+    def list(self, vips: Sequence[VIP]) -> None:
         self.vips: dict[VIPKey, tuple[BackendKey, ...]] = {
             vip.key: tuple(backend.key for backend in vip.backends) for vip in vips
         }
-        self.is_readable = True
         self._listed = SourceState.of(vips)
-        self._state: SourceState | None = None
 
     def begin(self, now: float) -> None:
         del now

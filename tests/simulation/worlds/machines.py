@@ -66,6 +66,8 @@ class Machines:
         blocked: The servers that one machine cannot connect to although others can, with what it gets instead.
         version: Goes up with each change of those.
         replicas: The servers that accept connections, but fail an HTTP check.
+        statuses: What servers answer to an HTTP check, if that is not 200.
+        allow_lists: The only machines to which a server shows its health page. Others get a 403.
         away_until: When a machine, by its address, or one server is reachable again.
         round_trips: The seconds that a machine's distance adds to a round trip, by its address.
         overloaded: The share of SYNs that find a server's accept queue full.
@@ -81,6 +83,8 @@ class Machines:
         self.role_port: int | None = None
         """A check that only connects finds this port of a replica closed."""
         self.replicas: set[BackendKey] = set()
+        self.statuses: dict[BackendKey, int] = {}
+        self.allow_lists: dict[BackendKey, set[str]] = {}
         self.away_until: dict[str | BackendKey, float] = {}
         self.round_trips: dict[str, float] = {}
         self.overloaded: dict[BackendKey, float] = {}
@@ -142,6 +146,10 @@ class Machines:
         if not is_http or result is Result.REFUSED:
             return Reply(result, sent_at + round_trip)
         return Reply(Result.FAILED if server in self.replicas else result, sent_at + 2 * round_trip)
+
+    def status(self, client: str, server: BackendKey) -> int:
+        """The status of a server's health page."""
+        return self.statuses.get(server, 200) if client in self.allow_lists.get(server, {client}) else 403
 
     def full_table(self, client: str, within_seconds: float) -> Fault | None:
         """A machine's own table, if that explains the silence of a check which has taken so long."""

@@ -9,7 +9,7 @@ from pyminuteman.host.second_chance.packets import Segment, SegmentKind
 from pyminuteman.vips.model import VIP, VIPKey
 from tests.support.controller.probing_host import WEB, Host, web
 
-SYN, SYN_ACK, DATA, FIN, RESET, UNREACHABLE = SegmentKind
+SYN, SYN_ACK, DATA, FIN, RESET, UNREACHABLE, ABSENT = SegmentKind
 ALL = (1, 2, 3, 4)
 
 
@@ -57,9 +57,9 @@ class Clients(Host):
         rows = [row for _, rows in self.state.resolutions[at].services for row in rows if row.upper_threshold]
         return {int(row.address.rpartition(".")[2]): row.upper_threshold for row in rows}
 
-    def refuses(self, *numbers: int) -> None:
+    def refuses(self, *numbers: int, kind: SegmentKind = UNREACHABLE) -> None:
         for number in numbers:
-            self.sees(Segment(UNREACHABLE, place(number), ("10.9.9.9", 1)))
+            self.sees(Segment(kind, place(number), ("10.9.9.9", 1)))
             self.wait(0.1)
 
 

@@ -17,6 +17,10 @@ class ByVIP[K, V]:
         """The VIPs that have items."""
         return self._keys.keys()
 
+    def of(self, vip: VIPKey) -> dict[K, V]:
+        """The items of one VIP."""
+        return {key: self.items[key] for key in self._keys.get(vip, ())}
+
     def put(self, vip: VIPKey, items: dict[K, V]) -> None:
         """Replace the items of one VIP."""
         for key in self._keys.pop(vip, ()):

@@ -9,7 +9,7 @@ A VIP fails open because its check may be wrong. A check that tells its backends
 4. A pass ends the mark, and so does the end of the check.
 5. Backups get no mark. Nor does a backend that is only down: it can take no client meanwhile, and may be the one that returns.
    So a check of its own TCP port must get a wrong answer, and the minute starts anew if it gets none.
-6. A mark has no effect while its backend is the primary of another VIP. So the primary takes the reads if all replicas fail.
+6. Some marks have no effect (:mod:`~pyminuteman.controller.backends.checks.doubtful_marks`).
 """
 
 from __future__ import annotations
@@ -24,10 +24,11 @@ from typing import Final, NamedTuple
 from pyminuteman._util.pieces import Pieces
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.checks import roles
+from pyminuteman.controller.backends.checks.doubtful_marks import DoubtfulMarks
 from pyminuteman.controller.backends.decision import Decision
 from pyminuteman.controller.backends.evidence.shared_results import (
     LONG_FAILURE,
+    STAND_IN,
     Nodes,
     Pair,
     Said,
@@ -89,6 +90,8 @@ class LongFailures:
         self._published = published
         self._own_check = own_check
         self._has_default_check = has_default_check
+        self._doubtful = DoubtfulMarks(table)
+        self._stood_in: Collection[Pair] = ()
         self._marks: dict[Pair, bytes] = {}
         self._counts: dict[Pair, _Count] = {}
         self._counted_at = 0.0
@@ -103,7 +106,7 @@ class LongFailures:
         self, decision: Decision, nodes: Nodes, failure_of: Callable[[Pair], Result | None], now: float
     ) -> Pieces[frozenset[Pair]]:
         """Return the backends that are no last resort, given the checks and the grades of a new decision."""
-        claimed = self._claimed(now)
+        claimed, self._stood_in = self._claimed(now), decision.checks.stood_in
         before = self._marks | {pair: self._of_last_run[key] for key, pair in claimed.items()}
         failing = self._failing(decision)
         has_pass = cache(partial(self._has_pass, decision))
@@ -127,16 +130,18 @@ class LongFailures:
                 marks[pair] = mark
             elif not self._table.backend(*pair).backup:
                 counts[pair] = count._replace(is_running=pair in failing and has_pass(pair[0]))
-        self._marks, self._counts, self._counted_at = marks, counts, now
+        in_effect = self._doubtful.decide(marks, decision, has_pass, now)
+        self._marks = {pair: mark for pair, mark in marks.items() if pair[0] not in self._doubtful.ended}
+        self._counts, self._counted_at = counts, now
         self._of_last_run = {key: mark for key, mark in self._of_last_run.items() if key not in claimed}
         self.resumed = claimed.keys()
-        self.again_at = min((now + LONG_SECONDS - count.seconds for count in counts.values() if count.is_running), default=inf)
-        primaries = {key for key in {key for _, key in marks} if roles.is_primary(key, decision.known.of_vips, self._table)}
-        return frozenset(pair for pair in marks if pair[1] not in primaries)
+        ends = [now + LONG_SECONDS - count.seconds for count in counts.values() if count.is_running]
+        self.again_at = min([self._doubtful.again_at, *ends])
+        return frozenset(in_effect)
 
     def outline(self) -> object:
-        """A value that changes with the marks."""
-        return self._marks, self._of_last_run
+        """A value that changes with the marks, or with a reason that matters for them."""
+        return self._marks, self._of_last_run, self._doubtful.turning_away
 
     def own_entries(self) -> dict[str, bytes]:
         """The marks of the checks that this node runs."""
@@ -226,7 +231,9 @@ class LongFailures:
         return list(said.values())
 
     def _has_live_checker(self, pair: Pair, nodes: Nodes) -> bool:
-        """Whether another live node publishes a failure that it has found itself."""
+        """Whether another live node publishes a failure that it has found itself, or a stand-in has any result."""
+        if pair in self._stood_in:
+            return True
         for key in keys_of_failure(pair):
             for node, reason in self._published(key).items():
                 is_copy = node in nodes.copiers.get(pair[0], ())
@@ -238,6 +245,8 @@ class LongFailures:
         """A faulty node must not take out the backends of others' VIPs."""
         vip, key = pair
         if node == self._me or node in nodes.copiers.get(vip, ()):
+            return True
+        if pair in self._stood_in and node in self._published(key_of_result(pair, STAND_IN)):
             return True
         if (self._table.backend(vip, key).agent or key.address) in nodes.addresses.get(node, ()):
             return True

@@ -17,6 +17,7 @@
 6. When a result goes with its node, it stays in effect until there is a new one, or the check has ended.
 7. The nodes that publish the claims of an absent node repeat these results for later nodes. Only their copies count.
 8. If the backend's own host makes a VIP's check, the other claimants leave the checking to it, unless they object to its pass.
+9. While no claimant makes a VIP's check, other nodes may stand in (:mod:`~pyminuteman.controller.backends.checks.vacancies`).
 
 A backend is in use unless its default check fails. So passes of that check are looked up only beside a failure.
 """
@@ -126,12 +127,12 @@ class Verdicts:
         """What each node has published under a key."""
         return {} if self._store is None else self._store.get_all(key)
 
+    def own_value(self, key: str) -> bytes | None:
+        """What this node has published under a key, perhaps before a restart."""
+        return None if self._store is None else self._store.get(self._store.me, key)
+
     def _stored(self, keys: Iterable[str]) -> dict[str, bytes]:
-        """Those of these entries that this node has published, perhaps before a restart."""
-        store = self._store
-        if store is None:
-            return {}
-        return {key: value for key in keys if (value := store.get(store.me, key)) is not None}
+        return {key: value for key in keys if (value := self.own_value(key)) is not None}
 
     def own_entries(self, backend: BackendKey) -> dict[str, bytes]:
         """What this node has published of a backend's default check."""

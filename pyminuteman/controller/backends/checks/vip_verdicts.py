@@ -15,10 +15,12 @@ from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.checks.by_vip import ByVIP
 from pyminuteman.controller.backends.checks.objections import REVIEW_SECONDS, Objection, has_cause
+from pyminuteman.controller.backends.checks.vacancies import Vacancies, Vacancy
 from pyminuteman.controller.backends.decision import CheckDecision
 from pyminuteman.controller.backends.evidence.shared_results import (
     NO_VERDICT,
     OBJECTION,
+    STAND_IN,
     Nodes,
     Pair,
     Said,
@@ -30,6 +32,7 @@ from pyminuteman.controller.backends.evidence.shared_results import (
     weigh,
 )
 from pyminuteman.health.monitor import Health
+from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
 
@@ -41,6 +44,10 @@ class VIPVerdicts:
         self._current = ByVIP[Pair, VIPVerdict]()
         self._pending = ByVIP[Pair, None]()
         self._delegated = ByVIP[Pair, None]()
+        self._held = ByVIP[Pair, None]()
+        self._unchecked = ByVIP[Pair, None]()
+        self._stood_in = ByVIP[Pair, None]()
+        self._standing_in = ByVIP[Pair, HealthCheck]()
         self._copies = ByVIP[str, bytes]()
         self._objecting = ByVIP[Pair, None]()
         self._objected_elsewhere = ByVIP[Pair, None]()
@@ -50,6 +57,7 @@ class VIPVerdicts:
         self._me = me
         self._fall_seconds = fall_seconds
         self._nodes = Nodes()
+        self._vacancies = Vacancies(table, me, self._nodes)
         self._live_names: set[str] = set()
         """The live nodes, as claims name them."""
         self._unfounded: frozenset[object] = frozenset()
@@ -75,7 +83,7 @@ class VIPVerdicts:
             of_vip.pop(backend, None)
         if not of_vip:
             del self._published[prefix]
-        self._changed_prefixes.add(prefix.replace(OBJECTION, "/"))
+        self._changed_prefixes.add(prefix.replace(OBJECTION, "/").replace(STAND_IN, "/"))
 
     def deciding(
         self, own: Mapping[Pair, Health], nodes: Nodes, unfounded: frozenset[object], now: float
@@ -93,7 +101,9 @@ class VIPVerdicts:
             # The nodes matter only for a VIP that has results. This runs when a host dies, so it must not cost more.
             changed.update(self._current.vips)
             changed.update(nodes.copiers)
+            changed.update(self._held.vips)
             self._live_names = set(map(str, nodes.live))
+            self._vacancies = Vacancies(self._table, self._me, nodes)
         self._nodes = nodes
         for vip in changed:
             self._decide(vip, own, now)
@@ -104,6 +114,10 @@ class VIPVerdicts:
             of_vips=self._current.items.copy(),
             pending=frozenset(self._pending.items),
             delegated=frozenset(self._delegated.items),
+            held=frozenset(self._held.items),
+            unchecked=frozenset(self._unchecked.items),
+            stood_in=frozenset(self._stood_in.items),
+            standing_in=self._standing_in.items.copy(),
             objecting=frozenset(self._objecting.items),
             objected_elsewhere=frozenset(self._objected_elsewhere.items),
             objected=frozenset(self._objecting.items).union(upheld),
@@ -120,15 +134,18 @@ class VIPVerdicts:
         for claim in claims:
             if claim.check_kind is not None:
                 kinds.update(((vip, backend.key), claim.check_kind) for backend in claim.vip.backends)
-        backends = self._table.vips[vip].backends if claims and own else ()
+        backends = self._table.vips[vip].backends if own and vip in self._table.vips else ()
         checked_here = {pair: own[pair] for backend in backends if (pair := (vip, backend.key)) in own}
         self._follow_objections(vip, checked_here, published, self._counting(vip, speakers, OBJECTION), now)
+        of_stand_ins = self._follow_vacancies(vip)
         current: dict[Pair, VIPVerdict] = {}
         pending: list[Pair] = []
         copies: dict[str, bytes] = {}
-        for pair in {*kinds, *published, *checked_here}:
+        for pair in {*kinds, *published, *checked_here, *of_stand_ins}:
             last = self._current.items.get(pair, NO_VERDICT)
-            found = of_health(own.get(pair)) or self._weigh(pair, published.get(pair, {}), last)
+            found = of_health(own.get(pair))
+            found = found or weigh(of_stand_ins.get(pair, {}), last, self._nodes.live, self._me)
+            found = found or self._weigh(pair, published.get(pair, {}), last)
             if found is None:
                 found = last if kinds.get(pair) else NO_VERDICT  # the claims say whether the check has ended
             current[pair] = found
@@ -141,6 +158,24 @@ class VIPVerdicts:
         self._pending.put(vip, dict.fromkeys(pending))
         self._delegated.put(vip, {pair: None for pair, said in published.items() if self._is_left_to_host(pair, said)})
         self._copies.put(vip, copies)
+
+    def _follow_vacancies(self, vip: VIPKey) -> dict[Pair, Said]:
+        """Note the VIP's vacant checks, and return the stand-ins' results that count."""
+        vacant = self._vacancies.of(vip)
+        published = self._published.get(prefix_of(vip, STAND_IN), {}) if vacant else {}
+        results: dict[Pair, Said] = {}
+        standing_in: dict[Pair, HealthCheck] = {}
+        for pair, vacancy in vacant.items():
+            last = self._current.items.get(pair, NO_VERDICT)
+            if said := self._vacancies.counting(vacancy, published.get(pair[1], {}), last):
+                results[pair] = said
+            if vacancy.check is not None and self._vacancies.is_my_turn(pair, vacancy, said):
+                standing_in[pair] = vacancy.check
+        self._held.put(vip, {pair: None for pair, vacancy in vacant.items() if vacancy.is_held})
+        self._unchecked.put(vip, {pair: None for pair, vacancy in vacant.items() if vacancy == Vacancy()})
+        self._stood_in.put(vip, dict.fromkeys(results))
+        self._standing_in.put(vip, standing_in)
+        return results
 
     def _weigh(self, pair: Pair, said: Said, last: VIPVerdict) -> VIPVerdict | None:
         is_objected = pair in self._objecting.items or pair in self._objected_elsewhere.items

@@ -4,7 +4,8 @@ Clients supply this evidence, so it is only ever a doubt, and it never leaves th
 
 1. A TCP backend is judged by its samples (:mod:`~pyminuteman.controller.backends.evidence.comparison`).
 2. A UDP backend is passed over when its host refuses a datagram, with the same pauses and trials.
-3. Only interchangeable backends are judged, and at most half of a VIP's backends are named.
+3. Only interchangeable backends are judged, and at most half of a VIP's backends are named. UDP backends whose machines are
+   switched off come on top, and do not count towards that half.
 4. A SYN that is overdue makes this host probe at once, unless the VIP's backends have been losing SYNs, as under overload.
 """
 
@@ -46,6 +47,11 @@ _FOLLOWED_SECONDS: Final = PAUSE_MAX_SECONDS + TRIAL_SECONDS
 class _Refused(NamedTuple):
     since: float
     last: float
+    is_absent: bool
+    """Whether the last error says that its machine does not answer on this host's link."""
+
+    def lag_at(self, now: float) -> Lag | None:
+        return phase(since=self.since, tried_at=self.last, now=now)
 
 
 _Service = tuple[VIPKey, int]
@@ -59,6 +65,11 @@ def is_compared(vip: VIP) -> bool:
     if not is_watched(vip) or vip.key.protocol is Protocol.SCTP:
         return False
     return are_interchangeable(vip.settings)
+
+
+def _latest(count: int, named: _Named) -> _Named:
+    """If too many are bad, the latest go first. Clients have met those, and should try the others."""
+    return {server: named[server] for server in nlargest(count, named, key=lambda server: (named[server][0], server))}
 
 
 class Outliers:
@@ -80,8 +91,8 @@ class Outliers:
     def note(self, segments: Iterable[Segment], now: float) -> None:
         """Take reported packets. Call :meth:`review` next."""
         for segment in segments:
-            if segment.kind is SegmentKind.UNREACHABLE:
-                self._note_refusal(segment.sender, now)
+            if segment.kind in {SegmentKind.UNREACHABLE, SegmentKind.ABSENT}:
+                self._note_refusal(segment.sender, now, is_absent=segment.kind is SegmentKind.ABSENT)
             elif (sample := self.samples.note(segment, now)) is None:
                 continue
             elif sample.outcome is Outcome.CLOSED or sample.server in self._named:
@@ -89,12 +100,12 @@ class Outliers:
             elif self._judge_at == inf:
                 self._judge_at = now + LIMIT_SECONDS
 
-    def _note_refusal(self, server: RawEndpoint, now: float) -> None:
+    def _note_refusal(self, server: RawEndpoint, now: float, *, is_absent: bool) -> None:
         if not self._services_at(server, Protocol.UDP):
             return  # it is about some other traffic of this host
         before = self._refused.get(server)
         is_same = before is not None and now - before.last < _SAME_OUTAGE_SECONDS
-        self._refused[server] = _Refused(before.since if before and is_same else now, now)
+        self._refused[server] = _Refused(before.since if before and is_same else now, now, is_absent)
         self._judge_at = now
 
     def review(self, now: float) -> bool:
@@ -126,11 +137,13 @@ class Outliers:
         for (key, family), servers in suspects.items():
             vip = self._states.table.vips[key]
             usable = {self._endpoint(vip, backend): backend for backend in self._states.usable(vip, family)}
-            judge = self._by_samples if key.protocol is Protocol.TCP else self._by_refusals
-            named = judge(servers & usable.keys(), self._peers(vip, usable), now)
-            # If more than half are bad, the latest go first. Clients have met those, and should try the others.
-            for server in nlargest(len(usable) // 2, named, key=lambda server: (named[server][0], server)):
-                lagging[key, usable[server].key] = named[server][1]
+            peers = self._peers(vip, usable)
+            if key.protocol is Protocol.TCP:
+                named = _latest(len(usable) // 2, self._by_samples(servers, peers, now))
+            else:
+                named = self._by_refusals(servers, peers, now)
+            for server, (_, lag) in named.items():
+                lagging[key, usable[server].key] = lag
                 self._named.add(server)
         self.lagging = lagging
         self._judge_at = now + _JUDGE_SECONDS if self.samples.unsettled or suspects else inf
@@ -187,12 +200,19 @@ class Outliers:
     def _by_refusals(self, servers: Iterable[RawEndpoint], peers: Sequence[RawEndpoint], now: float) -> _Named:
         named: _Named = {}
         for server in set(servers).intersection(peers):
-            since, last = self._refused[server]
-            if (lag := phase(since=since, tried_at=last, now=now)) is not None:
-                named[server] = last, lag
+            if (lag := self._refused[server].lag_at(now)) is not None:
+                named[server] = self._refused[server].last, lag
         if all(peer in named and named[peer][1] is Lag.PASSED_OVER for peer in peers):
             return {}  # none is better
-        return named
+        working = [peer for peer in peers if peer not in named]
+        steadiest = min(working, key=lambda peer: self._refused[peer].last if peer in self._refused else -inf, default=None)
+        off = {server: named.pop(server) for server in list(named) if steadiest and self._is_switched_off(server, steadiest)}
+        return off | _latest((len(peers) - len(off)) // 2, named)
+
+    def _is_switched_off(self, server: RawEndpoint, peer: RawEndpoint) -> bool:
+        """Whether it was absent while the peer worked. Machines that restart together must not leave all flows to the first."""
+        _, last, is_absent = self._refused[server]
+        return is_absent and (peer not in self._refused or self._refused[peer].lag_at(last) is None)
 
     def _services_at(self, server: RawEndpoint, protocol: Protocol) -> list[_Service]:
         vips = (vip for vip, _ in self._states.backends_at(BackendKey(*server)))

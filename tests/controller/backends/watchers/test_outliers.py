@@ -15,7 +15,7 @@ from pyminuteman.ipvs import ForwardingMethod, Persistence
 from pyminuteman.vips.model import VIP, VIPKey
 from pyminuteman.vips.resolution import Adjustments
 from tests.support.controller.probing_host import PASSED, REFUSED, SILENT, WEB, backend, key, web
-from tests.support.controller.sampled_clients import DATA, FIN, RESET, SYN, SYN_ACK, Clients, place, warm
+from tests.support.controller.sampled_clients import ABSENT, DATA, FIN, RESET, SYN, SYN_ACK, Clients, place, warm
 
 LOGS = VIPKey.udp("11.0.0.1", 514)
 
@@ -397,6 +397,26 @@ def test_a_flow_moves_on_until_it_finds_the_last_server() -> None:
     assert host.weights(LOGS) == {1: 1, 4: 1}
     host.refuses(4)
     assert host.out(LOGS) == {}, "none is better"
+
+
+def test_machines_that_are_off_come_on_top_of_the_half_that_errors_can_move() -> None:
+    host = Clients(web(8, at=LOGS))
+    host.refuses(1, 2, 3, 4, kind=ABSENT)
+    host.refuses(5, 6, 7)
+    assert host.weights(LOGS) == {5: 1, 8: 1}
+
+
+def test_machines_that_were_off_together_share_the_flows_until_one_stays_off() -> None:
+    host = Clients(web(at=LOGS))
+    host.refuses(1, 2, 3, 4, kind=ABSENT)
+    host.wait(20)
+    host.refuses(1, kind=ABSENT)
+    host.wait(4)
+    host.refuses(2, 3, 4, kind=ABSENT)
+    host.wait(22)
+    assert host.weights(LOGS) == {1: 1, 2: 1}
+    host.refuses(2, 3, 4, kind=ABSENT)
+    assert host.weights(LOGS) == {1: 1}
 
 
 def test_a_refusal_of_other_traffic_is_not_remembered() -> None:
