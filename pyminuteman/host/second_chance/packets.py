@@ -59,8 +59,8 @@ def segment_of(packet: bytes, *, is_own: bool) -> Segment | None:
     """Read a sampled packet; None if it says nothing. ``is_own`` tells whether this host has made it."""
     protocol, source, destination, rest = _ip(packet)
     if protocol in _ICMP:
-        kind = SegmentKind.ABSENT if is_own and rest.startswith(_NO_NEIGHBOUR[protocol]) else SegmentKind.UNREACHABLE
-        return _error(kind, rest[_ICMP_HEADER_BYTES:], None if is_own else source)
+        error = SegmentKind.ABSENT if is_own and rest.startswith(_NO_NEIGHBOUR[protocol]) else SegmentKind.UNREACHABLE
+        return _error(error, rest[_ICMP_HEADER_BYTES:], None if is_own else source)
     if protocol != _TCP or len(rest) < _TCP_HEADER_BYTES:
         return None
     sender, receiver = zip((source, destination), _PORTS.unpack_from(rest), strict=True)
