@@ -19,6 +19,7 @@ from pyminuteman.kv.errors import RemoteStoreError
 from pyminuteman.kv.gossip.messages import (
     BUCKETS,
     HASH_BYTES,
+    Awaited,
     Buckets,
     Change,
     LogPart,
@@ -90,18 +91,22 @@ def _fields(message: Message, origin: Actor | None) -> list[Any]:  # noqa: PLR09
 
 
 def _condition(message: Summary | Same | Buckets) -> list[str | int]:
-    """Both fields are left out if all is well."""
+    """All fields are left out if all is well."""
     loss: list[str | int] = [_LOST] if message.has_lost else []
-    return [*loss, message.hops] if message.hops else loss
+    return [*loss, message.hops, *(message.awaited or ())] if message.hops else loss
 
 
-def _read_condition(fields: list[Any]) -> tuple[bool, int]:
+def _read_condition(fields: list[Any]) -> tuple[bool, int, Awaited | None]:
     has_lost = _LOST in fields[:1]
     match fields[has_lost:]:
+        case [int(hops), int(distance), str(contact), *_] if hops:
+            if not contact.isprintable():  # it becomes a part of the store's problem
+                raise ValueError("a contact is printable text")
+            return has_lost, read_integer(hops, 0, U64), Awaited(read_integer(distance, 0, U64), contact)
         case [int(hops), *_]:
-            return has_lost, read_integer(hops, 0, U64)
+            return has_lost, read_integer(hops, 0, U64), None
         case _:
-            return has_lost, 0
+            return has_lost, 0, None
 
 
 def _log_part(part: LogPart, origin: Actor | None) -> list[Any]:

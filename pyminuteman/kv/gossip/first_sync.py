@@ -5,24 +5,26 @@ arrived or was refused. Later writes do not count, so busy writers delay nothing
 
 1. It has caught up with a neighbour that is ready.
 2. It has caught up with all neighbours that answer, and none of them knows of a ready store. The cluster is then starting as a
-   whole. Without saved data, it first gives the members and contacts that it has not asked some time to be heard of.
+   whole. Without saved data, it first gives the members that it has not asked some time to be heard of. It also waits up to
+   a minute for a contact that it has not met, which may have the data. So does a newcomer that has joined through it,
+   because one that became ready would end the wait of all by rule 1.
 3. It has no neighbour after ``alone_seconds``, and has saved data or no contacts. If it has had one, it gives that time to
    return, because the data itself can choke a slow link.
 4. It is a node's, which must balance with what it has. That waits for no contact, and only as long as data keeps arriving.
-   If it gives up, others take it for a newcomer until it is found equal to a ready store.
+   If it gives up, or goes on while newcomers wait, others take it for a newcomer until it is found equal to a ready store.
 
 While a ready neighbour sends the data, no other comparison begins. Each would fetch it again, which a slow link cannot afford.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sized
+from collections.abc import Collection, Iterable, Sequence, Sized
 from dataclasses import dataclass
 from math import inf
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.kv.gossip.messages import Row
+from pyminuteman.kv.gossip.messages import Awaited, Row
 from pyminuteman.kv.gossip.owner_liveness import OwnerLiveness
 from pyminuteman.kv.gossip.owners import OwnerTable
 from pyminuteman.kv.store import NOT_COMPARED
@@ -30,8 +32,12 @@ from pyminuteman.kv.store import NOT_COMPARED
 ALONE_SECONDS: Final = 2.0
 """A first member is ready after this long without a neighbour."""
 NO_CONTACT: Final = (
-    "it has no saved data, and waits for the cluster's, but no other member is reachable. Start one of its contacts, "
+    "it has no saved data, and waits for the cluster's, but no other member is reachable. Start {}, "
     "or give the first member of a new cluster none"
+)
+UNMET_CONTACT: Final = (
+    "it has met only other newcomers, and waits up to a minute for {}, which may have the cluster's data. "
+    "Start that member, or take it out of the contacts"
 )
 NO_STORE: Final = "no neighbour answers for its store. Every member must open the store"
 ARRIVING: Final = "the cluster's data is still arriving"
@@ -43,6 +49,13 @@ UNKNOWN_HOPS: Final = 4
 """The distance that stands for no ready store. Distances count up to it once that store has gone."""
 _NEWS_SECONDS: Final = 2.0
 """A neighbour has answered by then if it has a store, and the membership has reported every live member."""
+_CONTACT_SECONDS: Final = 60.0
+"""How long newcomers wait for a contact. It counts from a replica's first answer, so later newcomers do not prolong it."""
+_ASK_SECONDS: Final = 1.0
+"""The pause between requests to such a contact. The membership's own grow to half a minute, and would miss a late return."""
+_RELAY_SECONDS: Final = 1.0
+"""By then, the neighbours of a contact that has come late have passed on that it is ready."""
+_NAMED_MAX: Final = 3
 _STALL_SECONDS: Final = 5.0
 _RETURN_SECONDS: Final = 30.0
 _NODES_PATIENCE_SECONDS: Final = 2.0
@@ -70,6 +83,7 @@ class _Neighbour:
     """Without them, its Rows answer a store that this member had open before."""
     hops: int | None = None
     """Its distance from a ready store; None until it has answered."""
+    awaited: Awaited | None = None
     listing: _Listing | None = None
 
 
@@ -85,7 +99,11 @@ class FirstSync:
         self._me, self._owners, self._liveness = me, owners, liveness
         self._is_of_node = is_of_node
         self.is_ready = self.has_saved = self._has_given_up = False
-        self._has_contacts = self._has_unmet_contacts = self._has_tried_contacts = False
+        self._has_contacts = False
+        self._missing: Sequence[str] = ()
+        """The contacts that the member has not met, or has met only at ``_met_at``, so that their stores may yet answer."""
+        self._met_at = inf
+        self._ask_at = -inf
         self.problem = NOT_COMPARED
         self.alone_at = inf
         self._neighbours: dict[NodeId, _Neighbour] = {}
@@ -104,6 +122,33 @@ class FirstSync:
         return min(self._nearest() + 1, UNKNOWN_HOPS)
 
     @property
+    def awaited(self) -> Awaited | None:
+        """The nearest contact that this replica waits for, or would if it met only newcomers."""
+        if self.is_ready or not self._is_newcomer:
+            return None
+        if self._missing and self._waits_for_contacts:
+            return Awaited(0, self._missing[0])
+        nearest = min((known.awaited for known in self._neighbours.values() if known.awaited), default=None)
+        if nearest is None or nearest.hops >= UNKNOWN_HOPS:
+            return None
+        if nearest.hops and self._neighbours_are_all:  # that newcomer would tell us itself, so this is an echo
+            return None
+        return Awaited(nearest.hops + 1, nearest.contact)
+
+    @property
+    def _is_newcomer(self) -> bool:
+        """A member without contacts is the first of its cluster, and so has all the data that there is."""
+        return self._has_contacts and not self.has_saved
+
+    @property
+    def _waits_for_contacts(self) -> bool:
+        return self._is_newcomer and not self._is_of_node
+
+    @property
+    def _neighbours_are_all(self) -> bool:
+        return self._liveness.living() <= self._neighbours.keys()
+
+    @property
     def _meets_only_newcomers(self) -> bool:
         """Whether neighbours have answered, and none knows of a ready store."""
         return not self.is_ready and self._first_answer_at < inf and self._nearest() >= UNKNOWN_HOPS
@@ -115,16 +160,20 @@ class FirstSync:
         if not self.is_ready:
             self._neighbours = {node: self._neighbours.get(node) or _Neighbour() for node in neighbours}
 
-    def follow_contacts(self, contacts: Sized, unmet: Sized) -> bool:
-        """Note the member's contacts, and those at which it knows no member. Return whether it should ask those now.
+    def follow_contacts(self, contacts: Sized, missing: Sequence[str], now: float) -> bool:
+        """Note the member's contacts, and those that it has not met. Return whether it should ask those now.
 
         A member joins through one contact at random. Newcomers that have chosen each other must try the rest.
         """
-        self._has_contacts, self._has_unmet_contacts = len(contacts) > 0, len(unmet) > 0
-        if self._has_tried_contacts or not self._meets_only_newcomers:
+        self._has_contacts = len(contacts) > 0
+        if self._missing and not missing and self._waits_for_contacts and self._meets_only_newcomers:
+            self._met_at = min(self._met_at, now)
+        else:
+            self._missing, self._met_at = missing, inf
+        if not missing or not self._meets_only_newcomers or now < self._ask_at:
             return False
-        self._has_tried_contacts = True
-        return self._has_unmet_contacts
+        self._ask_at = now + _ASK_SECONDS
+        return True
 
     def _of(self, node: NodeId) -> _Neighbour:
         """A late message of a former neighbour counts for nothing."""
@@ -146,11 +195,11 @@ class FirstSync:
             known.asked_at, known.is_asked = min(known.asked_at, now), True
         return asked
 
-    def hear(self, node: NodeId, hops: int, now: float) -> None:
+    def hear(self, node: NodeId, hops: int, now: float, awaited: Awaited | None = None) -> None:
         if node not in self._neighbours:
             return
         known = self._neighbours[node]
-        known.hops, known.asked_at = min(hops, UNKNOWN_HOPS), inf
+        known.hops, known.awaited, known.asked_at = min(hops, UNKNOWN_HOPS), awaited, inf
         self._heard_at = now
         if self._first_answer_at == inf:
             self._first_answer_at = self._progress_at = now
@@ -226,13 +275,25 @@ class FirstSync:
 
     # -- deciding ------------------------------------------------------------------------------------------------------
 
-    def review(self, now: float) -> None:
-        """Apply the rules."""
+    def review(self, now: float) -> bool:
+        """Apply the rules. Return whether the wait for our contacts has just ended, which those who wait with us must hear."""
         if self.is_ready:
-            return
+            return False
+        if wait_ends := self._has_heard_contacts(now):
+            self._missing, self._met_at = (), inf
         self.problem = self._obstacle(now) if self._neighbours else self._obstacle_when_alone(now)
         if not self.problem:
             self.is_ready, self._neighbours = True, {}
+        return wait_ends
+
+    def _has_heard_contacts(self, now: float) -> bool:
+        """Whether the contacts that were missing have had their chance to say that they have the data."""
+        if self._met_at == inf or self._is_answer_due(now):
+            return False
+        return self._neighbours_are_all or now >= self._met_at + _RELAY_SECONDS
+
+    def _is_answer_due(self, now: float) -> bool:
+        return any(known.hops is None and now < known.asked_at + _NEWS_SECONDS for known in self._neighbours.values())
 
     def _obstacle_when_alone(self, now: float) -> str:
         if now < self.alone_at:
@@ -240,34 +301,46 @@ class FirstSync:
         patience = _NODES_PATIENCE_SECONDS if self._is_of_node else _RETURN_SECONDS
         if now < self._heard_at + patience:
             return INTERRUPTED
-        if self._has_contacts and not self.has_saved and not self._is_of_node:
-            return NO_CONTACT
+        if self._waits_for_contacts:
+            return NO_CONTACT.format(
+                f"one of its contacts ({self._named_missing()})" if self._missing else "one of its contacts"
+            )
         return ""
 
     def _obstacle(self, now: float) -> str:
         for known in self._neighbours.values():
             if known.hops == UNKNOWN_HOPS and now >= known.asked_at + _NEWS_SECONDS:  # that newcomer has closed its store
-                known.hops = None
+                known.hops = known.awaited = None
         heard = [known for known in self._neighbours.values() if known.hops is not None]
-        is_due = any(known.hops is None and now < known.asked_at + _NEWS_SECONDS for known in self._neighbours.values())
+        is_due = self._is_answer_due(now)
         if not heard:
             return NOT_COMPARED if is_due else NO_STORE
         arrived = [known.listing for known in heard if known.listing is not None and self._has_arrived(known.listing, now)]
         if any(listing.is_of_ready for listing in arrived):
             return ""
         if len(arrived) == len(heard) and self._meets_only_newcomers:
-            return NOT_COMPARED if is_due or self._awaits_strangers(now) else ""
+            return self._obstacle_among_newcomers(now, is_due=is_due)
         if self._is_of_node and now >= self._progress_at + _NODES_PATIENCE_SECONDS:
             self._has_given_up = True
             return ""
         return ARRIVING if now < self._progress_at + _STALL_SECONDS else STALLED
 
+    def _obstacle_among_newcomers(self, now: float, *, is_due: bool) -> str:
+        awaited = self.awaited if now < self._first_answer_at + _CONTACT_SECONDS else None
+        if awaited is not None and not self._is_of_node:
+            return UNMET_CONTACT.format(self._named_missing() or awaited.contact)
+        if is_due or self._awaits_strangers(now):
+            return NOT_COMPARED
+        self._has_given_up = awaited is not None and self._is_of_node
+        return ""
+
+    def _named_missing(self) -> str:
+        return ", ".join(self._missing[:_NAMED_MAX]) + (" and others" if len(self._missing) > _NAMED_MAX else "")
+
     def _awaits_strangers(self, now: float) -> bool:
         if self.has_saved or self._is_of_node:
             return False
-        if now >= self._first_answer_at + _NEWS_SECONDS:
-            return False
-        return self._has_unmet_contacts or not self._liveness.living() <= self._neighbours.keys()
+        return now < self._first_answer_at + _NEWS_SECONDS and not self._neighbours_are_all
 
     def _has_arrived(self, listing: _Listing, now: float) -> bool:
         if listing.shared:

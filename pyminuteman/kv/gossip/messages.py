@@ -72,18 +72,27 @@ class States:
     states: tuple[SharedState, ...]
 
 
+class Awaited(NamedTuple):
+    """A contact that a newcomer waits for. ``hops`` is the sender's distance from that newcomer, so 0 for its own contact."""
+
+    hops: int
+    contact: str
+
+
 @dataclass(frozen=True, slots=True)
 class Summary:
     """The root hashes of own entries and of shared values, ``HASH_BYTES`` each.
 
     ``has_lost`` says, here and in the replies, that the sender has lost its file, and nobody has restored its shared values.
     ``hops`` is its distance from a store that is ready (:mod:`pyminuteman.kv.gossip.first_sync`), so 0 if it is ready itself.
+    Only a sender that is not ready has ``awaited``.
     """
 
     own: bytes
     shared: bytes
     has_lost: bool = False
     hops: int = 0
+    awaited: Awaited | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +101,7 @@ class Same:
 
     has_lost: bool = False
     hops: int = 0
+    awaited: Awaited | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +112,7 @@ class Buckets:
     shared: bytes
     has_lost: bool = False
     hops: int = 0
+    awaited: Awaited | None = None
 
 
 class Row(NamedTuple):

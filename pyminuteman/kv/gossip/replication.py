@@ -23,7 +23,19 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.kv.errors import Refusal
 from pyminuteman.kv.gossip.first_sync import UNKNOWN_HOPS, FirstSync
 from pyminuteman.kv.gossip.hashes import BucketHashes
-from pyminuteman.kv.gossip.messages import Buckets, LogPart, LogWant, Message, Rows, Same, SharedState, States, Summary, Want
+from pyminuteman.kv.gossip.messages import (
+    Awaited,
+    Buckets,
+    LogPart,
+    LogWant,
+    Message,
+    Rows,
+    Same,
+    SharedState,
+    States,
+    Summary,
+    Want,
+)
 from pyminuteman.kv.gossip.owner_liveness import OwnerLiveness
 from pyminuteman.kv.gossip.owners import OwnerTable
 from pyminuteman.kv.gossip.shared import SharedTable, hash_of_key
@@ -100,11 +112,14 @@ class Replication:
             self.refusal = ""
 
     def summary(self, to: NodeId) -> Summary:
-        return Summary(self._owners.hashes.root, self._shared_hashes(to).root, self.has_lost, self._first_sync.hops)
+        return Summary(self._owners.hashes.root, self._shared_hashes(to).root, *self._condition())
 
     def _buckets(self, to: NodeId) -> Buckets:
         self._first_sync.note_buckets_sent(to)
-        return Buckets(self._owners.hashes.summary, self._shared_hashes(to).summary, self.has_lost, self._first_sync.hops)
+        return Buckets(self._owners.hashes.summary, self._shared_hashes(to).summary, *self._condition())
+
+    def _condition(self) -> tuple[bool, int, Awaited | None]:
+        return self.has_lost, self._first_sync.hops, self._first_sync.awaited
 
     def _shared_hashes(self, peer: NodeId) -> BucketHashes:
         return self._shared.hashes_without_old() if peer in self.older else self._shared.hashes
@@ -168,7 +183,7 @@ class Replication:
 
     def _hear(self, theirs: Summary | Same | Buckets, sender: NodeId, now: float) -> None:
         # 0.10.0 does not say whether it is ready, and may be a newcomer too.
-        self._first_sync.hear(sender, UNKNOWN_HOPS if sender in self.older else theirs.hops, now)
+        self._first_sync.hear(sender, UNKNOWN_HOPS if sender in self.older else theirs.hops, now, theirs.awaited)
 
     def _note_comparison(
         self, theirs: Summary | Same | Buckets, sender: NodeId, now: float, *, is_own_equal: bool, is_shared_equal: bool
@@ -188,7 +203,7 @@ class Replication:
         is_own_equal, is_shared_equal = mine.own == theirs.own, mine.shared == theirs.shared
         self._note_comparison(theirs, sender, now, is_own_equal=is_own_equal, is_shared_equal=is_shared_equal)
         if is_own_equal and is_shared_equal:
-            return [SendTo(sender, Same(self.has_lost, mine.hops))]
+            return [SendTo(sender, Same(*self._condition()))]
         if self._first_sync.is_fetching(now) and not theirs.hops:  # one that is not ready needs to hear that we are there
             return []
         self._counters["comparisons_differing"] += 1

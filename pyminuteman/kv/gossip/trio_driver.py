@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sized
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from typing import Any, Final, NoReturn, cast
@@ -32,7 +32,7 @@ from pyminuteman.kv.operations import OperationT, SharedKey, SharedValue, ValueT
 from pyminuteman.kv.store import NO_NEIGHBOUR, Changes, Entry, StoreLimits, check_own_key
 from pyminuteman.kv.watches import Watch, Watches
 from pyminuteman.membership import Delivered, LocalProtocolError, Membership
-from pyminuteman.membership.driver.trio_driver import ask_unmet_contacts, config_of, other_contacts, unmet_contacts
+from pyminuteman.membership.driver.trio_driver import ask_unmet_contacts, config_of, missing_contacts, other_contacts
 
 TOPIC: Final = "kv"
 _PACKETS_KEPT: Final = 4096
@@ -258,12 +258,12 @@ class GossipStore:
             now = trio.current_time()
             replica.meet(membership.members().values(), membership.active_view, now)
             outputs = replica.start(now, entries)
-            self._follow_contacts()
+            self._follow_contacts(notifications)
             if membership.me.epoch != replica.me.epoch:  # it was taken while the database loaded, before we listened
                 outputs = replica.change_epoch(membership.me.epoch)
             task_status.started()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._run_timers)
+                nursery.start_soon(self._run_timers, notifications)
                 nursery.start_soon(self._run_packets)
                 nursery.start_soon(self._run_forgetting)
                 if self._database is not None:
@@ -271,6 +271,7 @@ class GossipStore:
                 await self._perform(outputs)
                 async for notification in notifications:
                     outputs = self._home.locked(partial(self._replica.on_membership, notification, trio.current_time()))
+                    self._follow_contacts(notifications)
                     await self._perform(outputs)
 
     def end(self) -> None:
@@ -331,20 +332,23 @@ class GossipStore:
             lambda: self._replica.handle(message, sender, trio.current_time(), is_multicast=not is_unicast)
         )
 
-    def _follow_contacts(self) -> None:
+    def _follow_contacts(self, notifications: Sized) -> None:
         if self._replica.is_ready:
             return
-        if self._replica.first_sync.follow_contacts(other_contacts(self._membership), unmet_contacts(self._membership)):
+        if len(notifications):  # a contact would count as met before the replica knows of its member
+            return
+        contacts, missing = other_contacts(self._membership), missing_contacts(self._membership)
+        if self._replica.first_sync.follow_contacts(contacts, missing, trio.current_time()):
             ask_unmet_contacts(self._membership)
 
-    async def _run_timers(self) -> None:
+    async def _run_timers(self, notifications: Sized) -> None:
         while True:
             self._sooner = trio.Event()
             self._wake_at = self._replica.next_wake
             with trio.move_on_at(self._wake_at):
                 await self._sooner.wait()
             self._replica.wall_offset = self._clock.read()
-            self._follow_contacts()
+            self._follow_contacts(notifications)
             outputs = self._home.locked(lambda: self._replica.wake(trio.current_time()))
             await self._perform(outputs)
 

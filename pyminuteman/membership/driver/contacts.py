@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final
 
 import trio
@@ -71,6 +71,20 @@ class Contacts:
     def endpoints_of(self, contacts: Sequence[Contact]) -> tuple[Endpoint, ...]:
         addresses = [(contact,) if isinstance(contact, Endpoint) else self._resolved.get(contact, ()) for contact in contacts]
         return tuple(dict.fromkeys(endpoint for group in addresses for endpoint in group))
+
+    def missing(self, unmet: Container[Endpoint], *, prefers_ipv6: bool) -> list[str]:
+        """Describe the contacts that have an address in ``unmet``, and the names that have none yet."""
+        missing = []
+        for contact in self._wanted:
+            endpoints = self.endpoints_of([contact])
+            # A name's addresses of the other family belong to the same hosts, whose members may not listen there.
+            of_family = [endpoint for endpoint in endpoints if (":" in endpoint.address) == prefers_ipv6]
+            silent = [endpoint for endpoint in of_family or endpoints if endpoint in unmet]
+            if not endpoints:
+                missing.append(f"{contact} (no address)")
+            elif silent:
+                missing.append(f"{contact} ({silent[0]})" if isinstance(contact, HostPort) else str(contact))
+        return missing
 
     async def look_up(self) -> None:
         """Resolve all names. A name that fails keeps its previous addresses."""

@@ -79,15 +79,21 @@ def _is_itself(membership: Membership, contact: Contact) -> bool:
     return contact == membership.me.endpoint
 
 
-def unmet_contacts(membership: Membership) -> list[Endpoint]:
-    """The other contacts at which there is no reachable member."""
+def _unmet_endpoints(membership: Membership) -> list[Endpoint]:
     unmet = membership._node.unmet_contacts  # noqa: SLF001 - of this module
     return [contact for contact in unmet if not _is_itself(membership, contact)]
 
 
+def missing_contacts(membership: Membership) -> list[str]:
+    """Describe the other contacts at which there is no reachable member."""
+    contacts = membership._contacts  # noqa: SLF001 - of this module
+    return contacts.missing(set(_unmet_endpoints(membership)), prefers_ipv6=":" in membership.me.endpoint.address)
+
+
 def ask_unmet_contacts(membership: Membership) -> None:
-    """Find out at once whether they belong to another group."""
-    membership._ask(unmet_contacts(membership))  # noqa: SLF001 - of this module
+    """Find out at once whether they belong to another group, and whether their names have new addresses."""
+    membership._ask(_unmet_endpoints(membership))  # noqa: SLF001 - of this module
+    membership._look_up_now.set()  # noqa: SLF001 - of this module
 
 
 def config_of(membership: Membership) -> MembershipConfig:
@@ -161,6 +167,7 @@ class Membership(Handle):
         )
         self._contacts = Contacts(())
         self._has_names = trio.Event()
+        self._look_up_now = trio.Event()
         self._last_writes = LastWrites(self._loop, config, lambda: bool(other_contacts(self)))
         self._join_warning = trio.CancelScope()
         self._listeners: list[NotificationInbox] = []
@@ -490,7 +497,9 @@ class Membership(Handle):
     async def _follow_names(self) -> None:
         await self._has_names.wait()
         while True:
-            await trio.sleep(_LOOK_UP_SECONDS if self.active_view else _LOOK_UP_SECONDS / 5)
+            with trio.move_on_after(_LOOK_UP_SECONDS if self.active_view else _LOOK_UP_SECONDS / 5):
+                await self._look_up_now.wait()
+            self._look_up_now = trio.Event()
             before = self._contacts.endpoints
             await self._contacts.look_up()
             if self._contacts.endpoints != before:

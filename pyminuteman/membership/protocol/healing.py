@@ -46,7 +46,9 @@ class Healing:
 
     def ask(self, contacts: Sequence[Endpoint], now: float) -> list[Step]:
         """Ask these contacts at once, and the earlier ones that are due, unless they are members."""
-        self._asks |= dict.fromkeys(contacts, (now, 0))
+        for contact in contacts:
+            at, _ = self._asks.get(contact, (now, 0))
+            self._asks[contact] = min(at, now), 0  # one that still waits for its turn keeps its place
         strangers = set(self.strangers())
         self._asks = {contact: ask for contact, ask in self._asks.items() if contact in strangers and ask[1] < _ASKS}
         steps: list[Step] = []

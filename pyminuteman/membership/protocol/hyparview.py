@@ -71,6 +71,7 @@ class Request:
     """Where the request is still to be sent, once the probe with its number is answered."""
     recalls: int = 0
     """For a probe to the last neighbour, how many are left, including this one."""
+    sent_to: Endpoint | None = None
 
 
 class HyParView:
@@ -100,6 +101,8 @@ class HyParView:
         self.active = ActiveView(config.active_view_size)
         self.passive = PassiveView(config.passive_view_size, rng)
         self.contacts: tuple[Endpoint, ...] = ()
+        self.answered: dict[Endpoint, NodeId] = {}
+        """Who has last answered at each contact. That member may announce another endpoint."""
         self._requests: dict[int, Request] = {}
         self._number = 0
         self._search_at = inf
@@ -130,6 +133,7 @@ class HyParView:
 
     def _take_contacts(self, contacts: Sequence[Endpoint]) -> None:
         self.contacts = tuple(contact for contact in dict.fromkeys(contacts) if contact != self.me.endpoint)
+        self.answered = {contact: self.answered[contact] for contact in self.contacts if contact in self.answered}
 
     def join_due(self, now: float) -> list[Step]:
         """Ask a random contact, repeating until we have a neighbour. The search tries previously known members."""
@@ -201,6 +205,8 @@ class HyParView:
             one_sided = message.accepted and sender.id not in self.active
             return [Send(sender.endpoint, (Disconnect(DisconnectReason.NOT_LINKED),))] if one_sided else []
         del self._requests[message.number]
+        if request.sent_to is not None and request.sent_to in self.contacts:
+            self.answered[request.sent_to] = sender.id
         for peer in message.peers:
             self._remember(peer)
         if not message.accepted:
@@ -435,7 +441,7 @@ class HyParView:
         if node is not None and any(request.node == node for request in self._requests.values()):
             return []
         self._number += 1
-        self._requests[self._number] = Request(node, priority)
+        self._requests[self._number] = Request(node, priority, sent_to=endpoint)
         config = self._config
         message: Message
         if priority is None:

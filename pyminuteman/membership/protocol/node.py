@@ -187,8 +187,10 @@ class MembershipNode:
 
     @property
     def unmet_contacts(self) -> list[Endpoint]:
-        """Internal. The contacts at which there is no reachable member."""
-        return self._healing.strangers()
+        """Internal. The contacts that no reachable member announces, or has answered at."""
+        answered = self._views.answered
+        strangers = self._healing.strangers()
+        return [contact for contact in strangers if contact not in answered or answered[contact] not in self._census.reach]
 
     def call(self, peer: Peer, now: float) -> list[Effect]:
         """Internal. Link to a member that only the driver remembers, if it answers."""

@@ -14,6 +14,7 @@ from pyminuteman.kv.gossip.codec import PAYLOAD_MAX_BYTES, decode, encode
 from pyminuteman.kv.gossip.crdt import State
 from pyminuteman.kv.gossip.messages import (
     BUCKETS,
+    Awaited,
     Buckets,
     Change,
     LogPart,
@@ -104,6 +105,7 @@ FIXED = [
     (States((SharedState(SharedKey(Kind.FLAG, "f"), State({}, changed_at=5)),)), "01 92 02 91 93 03 a166 93 05 90 90"),
     (Summary(b"12345678", b"abcdefgh"), "01 93 03 c4083132333435363738 c4086162636465666768"),
     (Same(), "01 91 04"),
+    (Same(hops=4, awaited=Awaited(1, "a:7")), "01 94 04 04 01 a3 61 3a 37"),
     (
         Want((LogWant(node(1), 9, 2),), (b"12345678",)),
         f"01 93 07 c420{bytes(node(1)).hex()}00000000000000090000000000000002 c4083132333435363738",
@@ -199,3 +201,8 @@ def test_any_bytes_are_a_message_or_an_error(data: bytes) -> None:
     except RemoteStoreError:
         return
     assert message is None or decode(encode(message)) is not None
+
+
+def test_an_awaited_contact_with_control_characters_is_rejected() -> None:
+    with pytest.raises(RemoteStoreError, match="printable"):
+        decode(payload(4, 4, 0, "a\nb"))

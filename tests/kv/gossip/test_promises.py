@@ -8,11 +8,12 @@ from random import Random
 import pytest
 import trio
 
-from pyminuteman.addresses import Endpoint
+from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.kv import Add, AddElement, Assign, Remove, SharedKey, StoreLimits, StoreUnavailable, open_store
 from pyminuteman.kv.gossip import first_sync, replica
 from pyminuteman.kv.gossip.opening import running_store
 from pyminuteman.membership import Key, Keyring, MembershipConfig, open_membership
+from pyminuteman.membership.driver.contacts import Contacts
 from tests.support.memory_transport import MemoryNetwork
 from tests.support.virtual_time import on_virtual_clock
 
@@ -90,12 +91,104 @@ async def test_newcomers_that_have_joined_each_other_find_the_cluster_before_the
                 assert store.read(CONFIG) == b"tuned"
 
 
+async def first_read(store, reads):
+    await store.wait_ready(70)
+    reads.append(store.read(CONFIG))
+
+
+@pytest.mark.parametrize(
+    ("contacts", "view_size", "silent_seconds"),
+    [([(1, 2, 3), (1, 2, 3)], 7, 55), ([(1, 3), (2,), (3,)], 7, 4), ([(1, 3), (2,), (3,), (4,), (5,)], 3, 4)],
+    ids=["both list it", "only one lists it", "not all are neighbours"],
+)
 @on_virtual_clock
-async def test_members_that_start_together_become_ready_although_a_contact_is_missing():
+async def test_newcomers_wait_for_a_silent_contact_and_get_its_data(contacts, view_size, silent_seconds):
     async with members() as cluster:
-        for store in [await cluster.store(number, (1, 2, 3)) for number in (1, 2)]:
-            await store.wait_ready(15)
-            assert not store.problem
+        config, reads = MembershipConfig(active_view_size=view_size), []
+        (first,) = await cluster.ready(1, config=config)
+        await first.update(CONFIG, Assign(b"tuned"))
+        await trio.sleep(60)  # until the multicast is no longer offered
+        for number in range(2, 2 + len(contacts)):
+            cluster.network.cut(at(1), at(number))
+        stores = [await cluster.store(number, listed, config) for number, listed in enumerate(contacts, 2)]
+        async with trio.open_nursery() as nursery:
+            for store in stores:
+                nursery.start_soon(first_read, store, reads)
+            await trio.sleep(silent_seconds)
+            assert {store.problem for store in stores} == {first_sync.UNMET_CONTACT.format(at(1))}
+            cluster.network.mend()
+        assert reads == [b"tuned"] * len(stores)
+
+
+@on_virtual_clock
+async def test_the_wait_for_a_contact_that_never_comes_ends_after_a_minute_however_many_join():
+    async with members() as cluster:
+        stores = [await cluster.store(number, (1, 2, 3)) for number in (2, 3)]
+        with pytest.raises(StoreUnavailable, match=f"after 58 s: .* for {at(1)},"):
+            await stores[0].wait_ready(58)
+        stores.append(await cluster.store(4, (1, 2, 3)))
+        await trio.sleep(5)
+        assert [(store.is_complete, store.problem) for store in stores] == [(True, "")] * 3
+
+
+@on_virtual_clock
+async def test_a_new_cluster_is_ready_when_its_last_member_has_come():
+    async with members() as cluster:
+        stores = [await cluster.store(number, (1, 2, 3)) for number in (1, 2)]
+        await trio.sleep(3)
+        stores.append(await cluster.store(3, (1, 2, 3)))
+        await trio.sleep(1.5)
+        assert all(store.is_complete for store in stores)
+
+
+@pytest.mark.parametrize("other", ["has saved data", "has no contacts"])
+@on_virtual_clock
+async def test_a_newcomer_does_not_wait_for_a_contact_beside_a_member_that(other):
+    async with members() as cluster:
+        first = await cluster.store(1, () if other == "has no contacts" else (2, 3))
+        first._replica.first_sync.has_saved = other == "has saved data"
+        await (await cluster.store(2, (1, 3))).wait_ready(2)
+
+
+@on_virtual_clock
+async def test_a_node_waits_for_no_contact_and_does_not_end_the_wait_of_a_program():
+    async with members() as cluster:
+        program = await cluster.store(2, (1, 3))
+        async with running_store(await cluster.add(3, (1, 2)), is_of_node=True) as of_node:
+            await of_node.wait_ready(2)
+            await trio.sleep(5)
+            assert not program.is_complete
+
+
+@on_virtual_clock
+async def test_a_contact_that_answers_at_another_address_than_it_announces_is_met():
+    async with members() as cluster:
+        stores = [await cluster.store(1, (12,)), await cluster.store(2, (11,))]
+        carry, forwarded = cluster.network.carry, {at(11): at(1), at(12): at(2)}
+        cluster.network.carry = lambda datagram, sender, to: carry(datagram, sender, forwarded.get(to, to))
+        for store in stores:
+            await store.wait_ready(4)
+
+
+@on_virtual_clock
+async def test_a_name_is_waited_for_until_it_resolves_to_members(monkeypatch):
+    name, addresses = HostPort("peers.example", 3), []
+
+    async def resolve(contacts, name):
+        contacts._resolved[name] = tuple(addresses)
+
+    monkeypatch.setattr(Contacts, "_resolve", resolve)
+    async with members() as cluster:
+        other, membership = await cluster.store(1, (2,)), await cluster.add(2)
+        await membership.join([name])
+        store = await cluster.stack.enter_async_context(open_store(membership))
+        await trio.sleep(3)
+        assert other.problem == first_sync.UNMET_CONTACT.format("peers.example:3 (no address)")
+        addresses += [at(2), at(3), Endpoint("::1", 3)]
+        await trio.sleep(3)
+        assert store.problem == first_sync.UNMET_CONTACT.format(f"peers.example:3 ({at(3)})")
+        await cluster.store(3)
+        await store.wait_ready(2)
 
 
 @on_virtual_clock

@@ -97,8 +97,8 @@ class StoreLives:
         for host in new:
             self._world.kill(host)
             self._world.lose_disk(host)
-        if self._random.choice((True, False)):
-            self._world.partition(*([host] for host in new), self._others(new))
+        if sides := self._random.choice(([], [new], [[host] for host in new])):
+            self._world.partition(*sides, self._others(new))
         for host in new:
             self._start(host)
         self._world.run(seconds=5.0)

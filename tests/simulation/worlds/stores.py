@@ -102,7 +102,9 @@ class StoreCore(MembershipNode):
         return self._drive_replica(effects + self._follow_contacts(now), self.replica.wake(now), now)
 
     def _follow_contacts(self, now: float) -> list[Effect]:
-        if not self.replica.is_ready and self.replica.first_sync.follow_contacts(self.contacts, self.unmet_contacts):
+        if not self.replica.is_ready and self.replica.first_sync.follow_contacts(
+            self.contacts, list(map(str, self.unmet_contacts)), now
+        ):
             return self.ask(self.unmet_contacts, now)
         return []
 
