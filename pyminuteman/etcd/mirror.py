@@ -29,6 +29,8 @@ BYTES_MAX: Final = 512 << 20
 """Bytes of keys and values under one prefix."""
 _SAMPLE_KEYS: Final = 100
 """An idle mirror reads these once a minute, so they should be no more than some tens of kilobytes."""
+_COMPACTIONS_APART_SECONDS: Final = 0.5
+"""A server or proxy that calls every revision compacted would otherwise be asked without a pause."""
 
 
 class PrefixMirror:
@@ -76,6 +78,7 @@ class PrefixMirror:
         Raises:
             EtcdError: The read or the watch failed.
         """
+        resume_at = 0.0
         while True:
             is_fresh = self.contents.revision == 0 or trio.current_time() >= self._audit_at
             if is_fresh:
@@ -85,6 +88,8 @@ class PrefixMirror:
                 await self._watch(tell, is_fresh=is_fresh)
             except EtcdCompacted:
                 self.compactions += 1
+                await trio.sleep_until(resume_at)
+                resume_at = trio.current_time() + _COMPACTIONS_APART_SECONDS
                 if not await self._is_unchanged():
                     self._audit_at = 0.0
             except EtcdAnswerInvalid:  # such as a message that is too long: it would come again

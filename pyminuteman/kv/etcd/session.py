@@ -41,6 +41,8 @@ _SWAP_PAUSE_ROUND_TRIPS: Final = 16
 _RETRIES_EXHAUSTED: Final = "repeated write conflicts or lease losses"
 _KEEP_ALIVES_PER_LEASE: Final = 3
 """Keep-alives per lease period, so that two may fail."""
+_RETRY_SECONDS: Final = (0.2, 0.4)
+"""Short, because the lease may be about to end when etcd can be reached again."""
 
 
 class _TokenChanged(Exception):
@@ -177,9 +179,11 @@ class EtcdSession:
             try:
                 if not self._is_fenced:
                     await self._keep()
-                    pause = self._ttl / _KEEP_ALIVES_PER_LEASE
+                    pause = max(self._ttl, 1) / _KEEP_ALIVES_PER_LEASE
             except StoreUnavailable:
-                pause = self._rng.uniform(0.5, 1.0)
+                # Nothing ends this pause, because every failure sets the event, and so has this one.
+                await trio.sleep(self._rng.uniform(*_RETRY_SECONDS))
+                continue
             with trio.move_on_after(pause):
                 await self._wake.wait()
 

@@ -44,6 +44,8 @@ _TIMEOUTS_PER_RESPONSE: Final = 6.0
 """Deadline of a whole response, as a multiple of the timeout."""
 _MIN_WATCH_SECONDS: Final = 1.0
 """A watch that ends this soon without an event counts as a failure, to avoid a busy loop."""
+_WATCHES_APART_SECONDS: Final = 0.25
+"""A watch that ends at once after an event or a bookmark is no failure, but must not be repeated without a pause either."""
 _FROM_CACHE: Final = {"resourceVersion": "0", "fieldSelector": "metadata.name=pyminuteman-no-such-object"}
 """An empty list with the version of the server's cache, which may ignore a limit."""
 _GONE: Final = 410
@@ -125,9 +127,11 @@ class Watcher[T]:
             self._watched_to = version
             begun = trio.current_time()
             while version:
+                next_at = trio.current_time() + _WATCHES_APART_SECONDS
                 version = await self._watch(client, path, version)
-                if version and await self._has_gone_back(client, path, version):
+                if not version or await self._has_gone_back(client, path, version):
                     break
+                await trio.sleep_until(next_at)
             self._status.counters["expired"] += 1
             if trio.current_time() - begun < _MIN_WATCH_SECONDS:
                 raise SourceError(f"{self._kind.what}: the list's resource version has already expired (410 Gone)")
@@ -156,6 +160,8 @@ class Watcher[T]:
                 raise SourceError(f"{self._kind.what}: there are more than {OBJECTS_MAX}")
             if not page.rest:
                 break
+            if page.rest == query.get("continue"):
+                raise SourceError(f"{self._kind.what}: the list does not go on. A proxy may ignore the query's parameters")
             query["continue"] = page.rest
         self._status.counters["lists"] += 1
         self._on_update(updates, True)

@@ -1,10 +1,11 @@
-"""Contention for a shared value, on a mock clock and with transactions replaced by a model."""
+"""Contention for a shared value, and retries, on a mock clock and with etcd replaced by a model."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import cast
+from types import SimpleNamespace
+from typing import NoReturn, cast
 
 import pytest
 import trio
@@ -12,9 +13,11 @@ import trio.testing
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.etcd.client import EtcdClient
+from pyminuteman.etcd.errors import EtcdUnavailable
 from pyminuteman.etcd.messages import Compare, KeyValue, Put
 from pyminuteman.kv.etcd.index import StoreKeys
 from pyminuteman.kv.etcd.session import EtcdSession
+from tests.support.virtual_time import on_virtual_clock
 
 
 @pytest.mark.trio
@@ -50,3 +53,16 @@ async def test_a_burst_of_updates_starves_no_node(
             await trio.sleep(0.001)  # a fixed order of starts, so that the seed decides all
             nursery.start_soon(count, NodeId(number.to_bytes(16, "big")))
     assert len(stored.value) == 60
+
+
+@on_virtual_clock
+async def test_a_session_pauses_between_its_attempts_while_etcd_refuses() -> None:
+    async def refuse(_key: bytes) -> NoReturn:
+        await trio.sleep(0.001)
+        raise EtcdUnavailable("connection refused")
+
+    client, rng = cast("EtcdClient", SimpleNamespace(range=refuse)), Random(1)  # noqa: S311 - of a test
+    session = EtcdSession(client, StoreKeys("/s"), NodeId(bytes(16)), rng, lease_seconds=60, entries_max=1, on_commit=len)
+    with trio.move_on_after(10):
+        await session.run()
+    assert 20 <= session.failures <= 50

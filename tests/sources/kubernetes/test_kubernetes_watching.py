@@ -141,3 +141,24 @@ async def test_a_watch_that_outlasts_its_time_causes_a_new_list_but_no_failure(t
         assert server.watched_from == ["7"]
         await trio.sleep(50)
         assert (server.watched_from, server.lists, source.status.counters["failures"]) == (["7", "7"], 2, 0)
+
+
+@on_virtual_clock
+async def test_watches_that_each_end_after_one_bookmark_are_repeated_with_a_pause(tmp_path: Path) -> None:
+    server = Server()
+    async with watching(server, tmp_path):
+        server.version = "100"
+        for version in range(8, 58):
+            server.events.send_nowait({"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": str(version)}}})
+            server.events.send_nowait(None)
+        await trio.sleep(2)
+        assert 5 <= len(server.watched_from) <= 11
+
+
+@on_virtual_clock
+async def test_a_list_that_repeats_its_first_page_is_a_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    server, page = Server(), Server._page
+    answers = iter([0] * 100)  # so that a list without an end does not stop the clock
+    monkeypatch.setattr(Server, "_page", lambda self, reply, items, at: page(self, reply, items, next(answers, at)))
+    async with watching(server, tmp_path) as (source, _):
+        assert "the list does not go on" in source.status.reason
