@@ -13,13 +13,17 @@ of its own, which the entry translates to the server's. No later knock or connec
 
 Conntrack also shows which knocks were answered. Any answer will do: the other end either gets its reset, or needs none.
 
-The entry of a knock that a client has answered is deleted. It would take the client's next connection from the same port
-for its reply, which is never masqueraded (nf_nat_inet_fn in net/netfilter/nf_nat_core.c), and that connection would hang.
-That of an unanswered knock stays, because it lets the client's next segment pass a strict firewall and get its reset.
+A knock at a client must not get an ordinary entry. That would take the client's next connection from the same port for its
+reply, which is never masqueraded (nf_nat_inet_fn in net/netfilter/nf_nat_core.c), and that connection would hang. So the cut
+connection first gets the entry of one that has *ended*. The client's segments and our reset belong to it, so they pass a strict
+firewall. A reset closes it, and the client's next SYN replaces it.
 
-A client gets no knock if IPVS masquerades a new connection from its port. Conntrack would give the knock another source port,
-because the two entries clash (get_unique_tuple in nf_nat_core.c). The client would answer with a reset, which IPVS takes for
-the end of the new connection. It would then forget that connection after ten idle seconds.
+The knock is a SYN too, and must not replace that entry. So it is also addressed to a decoy, and its own entry matches no
+reply. Where nothing is translated, the ended entry ignores SYNs for the moment of the knock. A new connection that meets it
+then needs no translation either.
+
+A client gets no knock if IPVS masquerades a new connection from its port. If it is still connecting, it would take the knock
+for an answer.
 """
 
 from __future__ import annotations
@@ -28,10 +32,11 @@ import ctypes
 import socket
 import struct
 from collections import deque
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from enum import Enum, auto
 from errno import EACCES
-from functools import cache
+from functools import cache, partial
 from itertools import count
 from math import inf
 from time import monotonic  # noqa: TID251 - this is a driver
@@ -42,7 +47,7 @@ from pyminuteman.addresses import address_family, format_endpoint
 from pyminuteman.host.filter.sets import RESET_MARK
 from pyminuteman.host.kernel_calls import netlink, nfnetlink
 from pyminuteman.host.kernel_calls.conntrack import open_netfilter
-from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
+from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint, TCPEntry, TCPState
 from pyminuteman.host.sysctls import kernel_version
 from pyminuteman.ipvs.connections import Connection
 
@@ -64,8 +69,21 @@ _TICK_SECONDS: Final = 0.01
 _DECOY_PORTS: Final = range(1024, 65536)
 """They are used in turn, and there are more of them than knocks in the life of a translation."""
 _turns: Final = count()
+_LOOPBACK: Final[dict[int, str]] = {socket.AF_INET: "127.0.0.1", socket.AF_INET6: "::1"}
+"""The address of the decoys for clients. With a client's own address, a decoy could match another of its connections."""
+_ENDED_SECONDS: Final = 120
+"""For this long, a client that has missed its knocks can get its reset through a strict firewall. It is conntrack's own time
+for TIME_WAIT. A table that is nearly full drops such entries early (gc_worker in net/netfilter/nf_conntrack_core.c)."""
 _FORGETS_AT_ONCE: Final = 5, 9
 """Before this Linux, IPVS keeps a cut connection until a packet meets it, such as the answer to a knock."""
+
+
+class _Tracking(Enum):
+    """What the host does with the segments that it sends from a VIP's port."""
+
+    NONE = auto()
+    WITHOUT_NAT = auto()
+    WITH_NAT = auto()
 
 
 class _Sent(NamedTuple):
@@ -73,7 +91,7 @@ class _Sent(NamedTuple):
     source: RawEndpoint
     target: RawEndpoint
     expires_at: float
-    """When its conntrack entry ends by itself; infinity for that of a knock at a client."""
+    """When its conntrack entry ends by itself; infinity for the ended entry of a client, which outlasts every round."""
 
 
 class Knocks:
@@ -81,7 +99,7 @@ class Knocks:
 
     Attributes:
         missed: Each connection whose end has not answered, and the cause.
-        reset: Those whose client has acknowledged the knock, so that this host has sent it the reset.
+        reset: Those whose client is known to have got its reset, or to need none.
     """
 
     def __init__(self, missed: dict[Connection, str] | None = None) -> None:
@@ -114,94 +132,183 @@ class Knocks:
             self._settle(netfilter, self._open.popleft())
 
     def _settle(self, netfilter: socket.socket, sent: _Sent) -> bool:
-        try:
-            flow = _flow_between(netfilter, sent.source, sent.target)
-        except FileNotFoundError:  # conntrack deletes an entry whose first reply is a reset (nf_conntrack_tcp_packet)
+        entry = _entry_of(netfilter, sent.source, sent.target)
+        is_client = sent.expires_at == inf
+        if entry is None:  # conntrack deletes an entry whose first reply is a reset (nf_conntrack_tcp_packet)
             is_answered = monotonic() < sent.expires_at
+        elif is_client:  # a reset has closed the ended entry, or a new connection has replaced it
+            is_answered = entry.state is not TCPState.TIME_WAIT or entry.flow.server != sent.target
         else:
-            is_answered = flow is not None and flow.has_reply
-            # The kernel finds an entry by either direction, so this may be that of the client's connection to a routed VIP.
-            if flow is not None and is_answered and flow.client == sent.source and sent.expires_at == inf:
-                self.reset.add(sent.connection)
-                with suppress(FileNotFoundError):  # it has ended meanwhile
-                    netlink.ask(netfilter, nfnetlink.delete_flow(flow))
+            is_answered = entry.flow.has_reply
         if is_answered:
             self.missed.pop(sent.connection, None)
+            if is_client:
+                self.reset.add(sent.connection)
         return is_answered
 
 
-def _flow_between(netfilter: socket.socket, source: RawEndpoint, target: RawEndpoint) -> Flow | None:
-    """Raises FileNotFoundError if conntrack has no such entry."""
-    entries = netlink.ask(netfilter, nfnetlink.get_connection(source, target))
-    return nfnetlink.flow_of(nfnetlink.attributes_of_message(entries[0]))
-
-
-def _has_successor(netfilter: socket.socket, connection: Connection) -> bool:
-    client, virtual = (connection.client, connection.client_port), (connection.virtual, connection.virtual_port)
+def _entry_of(netfilter: socket.socket, source: RawEndpoint, target: RawEndpoint) -> TCPEntry | None:
+    """The kernel finds an entry by either direction."""
     try:
-        flow = _flow_between(netfilter, client, virtual)
-    except OSError:
-        return False
-    if flow is None or flow.client != client:  # the entry of an earlier knock has the other direction
-        return False
-    if flow.server == (connection.destination, connection.destination_port) and kernel_version() < _FORGETS_AT_ONCE:
-        return False
-    return flow.server != virtual
+        return nfnetlink.tcp_entry_of(netlink.ask(netfilter, nfnetlink.get_connection(source, target))[0])
+    except FileNotFoundError:
+        return None
 
 
-def _without_successors(connections: Iterable[Connection]) -> Iterator[Connection]:
-    """Each one is looked up just before its knock, because a long round gives the clients time to connect again."""
-    left = iter(connections)
-    with suppress(OSError), open_netfilter(None) as netfilter:
-        yield from (connection for connection in left if not _has_successor(netfilter, connection))
-    yield from left  # a client can be reset without conntrack
+def _next_decoy(address: str) -> RawEndpoint:
+    return address, _DECOY_PORTS[next(_turns) % len(_DECOY_PORTS)]
+
+
+def _drop_syns(sock: socket.socket) -> None:
+    sock.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HP", len(_WITHOUT_SYN), ctypes.addressof(_FILTER)))
+
+
+def _send_syn(sock: socket.socket, target: RawEndpoint) -> None:
+    with suppress(BlockingIOError, ConnectionRefusedError):
+        sock.connect(target)
+
+
+# Clients
 
 
 def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
     """It does not wait for answers."""
     knocks, is_local = Knocks(), cache(is_assigned)
-    for connection in _without_successors(connections):
-        virtual, client = (connection.virtual, connection.virtual_port), (connection.client, connection.client_port)
+    with ExitStack() as stack:
         try:
-            with socket.socket(address_family(connection.virtual)) as sock:
-                sock.setblocking(False)
-                # Only in repair mode can a port be bound at which a server of this host listens on all addresses.
-                sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
-                sock.bind(virtual)
-                sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 0)
-                # The mark lets it pass the guard, which covers the VIP and the source address of a sticky VIP's local clients.
-                if connection.client == connection.virtual or is_local(connection.client):
-                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESET_MARK)
-                with suppress(BlockingIOError, ConnectionRefusedError):
-                    sock.connect(client)
-        except OSError as failure:
-            hint = "; a port below 1024 needs CAP_NET_BIND_SERVICE" if failure.errno == EACCES else ""
-            knocks.missed[connection] = f"{format_endpoint(*virtual)}: {failure.strerror}{hint}"
-        else:
-            knocks.add(_Sent(connection, virtual, client, inf))
-    knocks.collect()
+            netfilter = stack.enter_context(open_netfilter(None))
+        except OSError:  # a client can be reset without conntrack
+            netfilter = None
+        tracking_of = cache(partial(_tracking_of, netfilter))
+        for connection in connections:
+            virtual = connection.virtual, connection.virtual_port
+            try:
+                tracking = tracking_of(virtual)
+                with _socket_at(virtual) as sock:
+                    # The mark lets it pass the guard, which covers the VIP and the source of a sticky VIP's local clients.
+                    if connection.client == connection.virtual or is_local(connection.client):
+                        sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESET_MARK)
+                    if netfilter is None:
+                        _send_syn(sock, (connection.client, connection.client_port))
+                    elif sent := _knock_at_client(netfilter, sock, connection, tracking):
+                        knocks.add(sent)
+            except OSError as failure:
+                hint = "; a port below 1024 needs CAP_NET_BIND_SERVICE" if failure.errno == EACCES else ""
+                knocks.missed[connection] = f"{format_endpoint(*virtual)}: {failure.strerror}{hint}"
     return knocks
+
+
+def _socket_at(virtual: RawEndpoint) -> socket.socket:
+    with ExitStack() as on_failure:
+        sock = on_failure.enter_context(socket.socket(address_family(virtual[0])))
+        sock.setblocking(False)
+        # Only in repair mode can a port be bound at which a server of this host listens on all addresses.
+        sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
+        sock.bind(virtual)
+        sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 0)
+        on_failure.pop_all()
+    return sock
+
+
+def _tracking_of(netfilter: socket.socket | None, virtual: RawEndpoint) -> _Tracking:
+    """Find out with a SYN to a socket of our own. It depends on every program's rules, which may also exempt a port."""
+    if netfilter is None:
+        return _Tracking.NONE
+    family = address_family(virtual[0])
+    try:
+        with _socket_at(virtual) as sock, socket.create_server((_LOOPBACK[family], 0), family=family) as listener:
+            _drop_syns(listener)
+            target = listener.getsockname()[:2]
+            _send_syn(sock, target)
+            entry = _entry_of(netfilter, virtual, target)
+            if entry is None:
+                return _Tracking.NONE
+            netlink.ask(netfilter, nfnetlink.delete_flow(entry.flow))
+    except OSError:  # the knock needs none of this, and reports what it lacks itself
+        return _Tracking.NONE
+    return _Tracking.WITH_NAT if entry.has_passed_nat else _Tracking.WITHOUT_NAT
+
+
+def _knock_at_client(
+    netfilter: socket.socket, sock: socket.socket, connection: Connection, tracking: _Tracking
+) -> _Sent | None:
+    """Return the knock if conntrack will show its answer."""
+    client, virtual = (connection.client, connection.client_port), (connection.virtual, connection.virtual_port)
+    has_ended = True
+    # This comes just before the knock, because a long round gives the clients time to connect again.
+    if not _is_done(netfilter, nfnetlink.add_ended(client, virtual, _ENDED_SECONDS)):
+        entry = None
+        with suppress(OSError):
+            entry = _entry_of(netfilter, client, virtual)
+        if entry is not None and _is_successor(entry.flow, connection):
+            return None
+        has_ended = entry is not None and _has_ended(entry, client)
+    decoy = _next_decoy(_LOOPBACK[sock.family])
+    redirection = nfnetlink.add_redirection(virtual, decoy, client, _TRANSLATION_SECONDS)
+    if tracking is _Tracking.WITH_NAT and _is_done(netfilter, redirection):
+        _send_syn(sock, decoy)
+    elif has_ended:
+        _is_done(netfilter, nfnetlink.set_replaceable(client, virtual, is_replaceable=False))
+        try:
+            _send_syn(sock, client)
+        finally:
+            _is_done(netfilter, nfnetlink.set_replaceable(client, virtual, is_replaceable=True))
+    else:
+        _send_syn(sock, client)
+    if has_ended and tracking is not _Tracking.NONE:
+        return _Sent(connection, client, virtual, inf)
+    return None
+
+
+def _is_done(netfilter: socket.socket, request: bytes) -> bool:
+    """A refusal must not cost a client its knock. The entry may exist, the table may be full, or a module may be missing."""
+    try:
+        netlink.ask(netfilter, request)
+    except OSError:
+        return False
+    return True
+
+
+def _is_successor(flow: Flow, connection: Connection) -> bool:
+    if flow.client != (connection.client, connection.client_port):
+        return False
+    if flow.server == (connection.destination, connection.destination_port) and kernel_version() < _FORGETS_AT_ONCE:
+        return False
+    return flow.server != flow.target
+
+
+def _has_ended(entry: TCPEntry, client: RawEndpoint) -> bool:
+    """Whether it is like our ended entry. Any other stays as it is, since a routed connection may be using it."""
+    if entry.flow.client != client or entry.flow.server != entry.flow.target:
+        return False
+    return entry.state in {TCPState.TIME_WAIT, TCPState.CLOSE}
+
+
+# Servers
 
 
 def knock_at_servers(connections: Iterable[Connection]) -> Knocks:
     """It does not wait for answers."""
-    knocks, source_for = Knocks(dict.fromkeys(connections, _UNKNOWN_PORT)), cache(_source_for)
-    known = {connection: connection.seen_as for connection in knocks.missed if connection.seen_as is not None}
-    if not known:
-        return knocks
-    try:
-        with open_netfilter(None) as netfilter:
-            for connection, seen_as in known.items():
-                server = connection.destination, connection.destination_port
-                try:
-                    knocks.add(_knock_at_server(netfilter, connection, source_for(server), seen_as))
-                except FileExistsError:
-                    knocks.missed[connection] = _PORT_IN_USE
-                except OSError as failure:
-                    knocks.missed[connection] = f"{format_endpoint(*server)}: {failure.strerror or failure}"
+    knocks, source_for = Knocks(), cache(_source_for)
+    with ExitStack() as stack:
+        netfilter = None
+        for connection in connections:
+            server = connection.destination, connection.destination_port
+            if connection.seen_as is None:
+                knocks.missed[connection] = _UNKNOWN_PORT
+                continue
+            try:
+                netfilter = netfilter or stack.enter_context(open_netfilter(None))
                 knocks.collect_expiring(netfilter)
-    except OSError as failure:
-        return Knocks(knocks.missed | dict.fromkeys(known, f"conntrack: {failure.strerror or failure}"))
+            except OSError as failure:
+                knocks.missed[connection] = f"conntrack: {failure.strerror or failure}"
+                continue
+            try:
+                knocks.add(_knock_at_server(netfilter, connection, source_for(server), connection.seen_as))
+            except FileExistsError:
+                knocks.missed[connection] = _PORT_IN_USE
+            except OSError as failure:
+                knocks.missed[connection] = f"{format_endpoint(*server)}: {failure.strerror or failure}"
     knocks.collect()
     return knocks
 
@@ -214,16 +321,15 @@ def _source_for(server: RawEndpoint) -> str:
 
 def _knock_at_server(netfilter: socket.socket, connection: Connection, address: str, seen_as: RawEndpoint) -> _Sent:
     server = connection.destination, connection.destination_port
-    decoy = connection.destination, _DECOY_PORTS[next(_turns) % len(_DECOY_PORTS)]
+    decoy = _next_decoy(connection.destination)
     with socket.socket(address_family(address)) as sock:
         sock.setblocking(False)
         # A server that has closed the connection already must not see a new one, however long this thread stands still.
         # Its SYN-ACK is reset when it comes after the socket is closed, or comes again.
-        sock.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HP", len(_WITHOUT_SYN), ctypes.addressof(_FILTER)))
+        _drop_syns(sock)
         sock.bind((address, 0))
         source = sock.getsockname()[:2]
         expires_at = monotonic() + _TRANSLATION_SECONDS - _TICK_SECONDS
         netlink.ask(netfilter, nfnetlink.add_translation(source, decoy, seen_as, server, _TRANSLATION_SECONDS))
-        with suppress(BlockingIOError, ConnectionRefusedError):
-            sock.connect(decoy)
+        _send_syn(sock, decoy)
     return _Sent(connection, source, decoy, expires_at)

@@ -32,7 +32,9 @@ _CREATE_NEW: Final = 0x400 | 0x200
 """NLM_F_CREATE and NLM_F_EXCL."""
 _SOURCE_NAT, _DESTINATION_NAT = 1 << 4, 1 << 5
 """IPS_SRC_NAT and IPS_DST_NAT. A rule sets them only if it changes something (nf_nat_setup_info), and IPVS never does."""
-_TCP_STATE, _TCP_CLIENT_FLAGS = 1, 4
+_DESTINATION_NAT_DONE: Final = 1 << 8
+"""The hooks of NAT set it for every new entry, even if no rule matches (nf_nat_alloc_null_binding)."""
+_TCP_STATE, _TCP_CLIENT_FLAGS, _TCP_SERVER_FLAGS = 1, 4, 5
 _HAS_SENT_FIN, _PICKED_UP = 0x04, 0x08
 """IP_CT_TCP_FLAG_CLOSE_INIT, and IP_CT_TCP_FLAG_BE_LIBERAL, which ``tcp_new`` sets if it has missed the handshake."""
 _BY_SOURCE_ADDRESS, _BY_PROTOCOL, _BY_SOURCE_PORT = 1 << 0, 1 << 3, 1 << 4
@@ -87,6 +89,7 @@ class TCPEntry(NamedTuple):
     state: TCPState
     seconds_left: int
     was_established: bool
+    has_passed_nat: bool = False
 
     @property
     def is_reset_handshake(self) -> bool:
@@ -178,10 +181,12 @@ def tcp_entry_of(payload: bytes) -> TCPEntry | None:
     if flow is None or tcp is None:
         return None
     details = attributes(tcp)
-    was_established = bool(int.from_bytes(entry[_STATUS]) & _ASSURED)
+    status = int.from_bytes(entry[_STATUS])
+    was_established = bool(status & _ASSURED)
     if details[_TCP_CLIENT_FLAGS][0] & (_HAS_SENT_FIN | _PICKED_UP):  # such an entry may never become assured
         was_established = True
-    return TCPEntry(flow, TCPState(details[_TCP_STATE][0]), int.from_bytes(entry.get(_TIMEOUT, b"")), was_established)
+    state, seconds_left = TCPState(details[_TCP_STATE][0]), int.from_bytes(entry.get(_TIMEOUT, b""))
+    return TCPEntry(flow, state, seconds_left, was_established, bool(status & _DESTINATION_NAT_DONE))
 
 
 def count_flows() -> bytes:
@@ -210,6 +215,45 @@ def add_translation(client: RawEndpoint, target: RawEndpoint, seen_as: RawEndpoi
     body += _translation(_SOURCE_TRANSLATION, seen_as) + _translation(_DESTINATION_TRANSLATION, server)
     body += attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, (_CONFIRMED | _FIXED_TIMEOUT).to_bytes(4))
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(server[0]))
+
+
+def add_redirection(source: RawEndpoint, decoy: RawEndpoint, target: RawEndpoint, seconds: int) -> bytes:
+    """Encode a request for an entry that sends TCP segments for ``decoy`` to ``target``, and that no reply matches.
+
+    It expects replies at the decoy. The source stays all the same, because only a translation that was asked for is applied
+    (nf_nat_packet in net/netfilter/nf_nat_core.c). Its time and EEXIST are as for :func:`add_translation`.
+    """
+    status = _CONFIRMED | _FIXED_TIMEOUT | _SEEN_REPLY | _ASSURED
+    body = _tcp_tuple(_ORIGINAL, source, decoy) + _tcp_tuple(_REPLY, decoy, decoy)
+    body += _translation(_DESTINATION_TRANSLATION, target)
+    body += attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, status.to_bytes(4))
+    return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(target[0]))
+
+
+def add_ended(client: RawEndpoint, target: RawEndpoint, seconds: int) -> bytes:
+    """Encode a request for the entry of a TCP connection in TIME_WAIT. EEXIST is as for :func:`add_translation`.
+
+    A segment with any sequence number belongs to it, a reset moves it to CLOSE, and a SYN replaces it
+    (nf_conntrack_tcp_packet in net/netfilter/nf_conntrack_proto_tcp.c).
+    """
+    body = _tcp_tuple(_ORIGINAL, client, target) + _tcp_tuple(_REPLY, target, client)
+    body += attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, (_CONFIRMED | _SEEN_REPLY | _ASSURED).to_bytes(4))
+    body += _tcp_details(IN_TIME_WAIT, _HAS_SENT_FIN | _PICKED_UP)
+    return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(target[0]))
+
+
+def set_replaceable(client: RawEndpoint, target: RawEndpoint, *, is_replaceable: bool) -> bytes:
+    """Encode a request that says whether a SYN replaces the entry of :func:`add_ended`, or passes and leaves it as it is."""
+    # The server's SYN passes only in TIME_WAIT. In CLOSE it is invalid.
+    details = _tcp_details(b"", _HAS_SENT_FIN | _PICKED_UP) if is_replaceable else _tcp_details(IN_TIME_WAIT, _PICKED_UP)
+    body = _tcp_tuple(_ORIGINAL, client, target) + details
+    return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE, family=address_family(target[0]))
+
+
+def _tcp_details(state: bytes, flags: int) -> bytes:
+    with_mask = bytes((flags, _HAS_SENT_FIN | _PICKED_UP))
+    details = state + attribute(_TCP_CLIENT_FLAGS, with_mask) + attribute(_TCP_SERVER_FLAGS, with_mask)
+    return attribute(_PROTOCOL_INFO | NESTED, attribute(1 | NESTED, details))
 
 
 def _translation(kind: int, to: RawEndpoint) -> bytes:

@@ -13,7 +13,8 @@ import trio
 from pyminuteman.addresses import address_family
 from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.host.connections.knocks import ANSWER_SECONDS, UNANSWERED, knock_at_clients, knock_at_servers
-from pyminuteman.host.kernel_calls.conntrack import find_flows
+from pyminuteman.host.kernel_calls import netlink, nfnetlink
+from pyminuteman.host.kernel_calls.conntrack import find_flows, open_netfilter
 from pyminuteman.ipvs.connections import Connection
 from tests.support.host_namespaces import own_namespace
 from tests.support.tools import missing, tool
@@ -123,17 +124,54 @@ def entries_to(target):
     return find_flows(address_family(target[0]), socket.IPPROTO_TCP, bool, [target], unanswered=False)
 
 
-@FAMILIES
-@pytest.mark.parametrize("is_silent", [False, True])
-def test_a_knock_at_a_client_leaves_an_entry_only_if_the_client_has_yet_to_be_reset(stack, address, is_silent):
-    server = Server(stack, address)
+STRICT = """
+table inet test {
+    chain filter { type filter hook input priority 0; ct state invalid drop; }
+    chain strict { type filter hook output priority 0; ct state invalid drop; }
+}
+"""
+EXEMPT = f"add chain inet test raw {{ type filter hook output priority -300; tcp sport {PORT} notrack; }}\n"
+HOSTS = {"NAT": RULES + STRICT, "no NAT": STRICT, "an exempt port": RULES + EXEMPT, "no rules": ""}
+
+
+def waiting_client(server):
+    """The client of a cut connection, and that connection."""
     client, session = server.connect(20_000)
     session.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
     session.close()
-    nft(RULES + "add rule inet test filter tcp dport 20000 drop" * is_silent)
-    connection = Connection("TCP", address, 20_000, *server.place, *server.place, "", 0)
-    assert missed(knock_at_clients([connection])) == ({connection: UNANSWERED} if is_silent else {})
-    assert is_open(client) == bool(entries_to((address, 20_000))) == is_silent
+    return client, Connection("TCP", server.place[0], 20_000, *server.place, *server.place, "", 0)
+
+
+@FAMILIES
+@pytest.mark.parametrize("host", HOSTS)
+def test_the_first_knock_resets_a_client_whatever_the_host_tracks(stack, address, host):
+    client, connection = waiting_client(Server(stack, address))
+    nft(HOSTS[host])
+    knocks = knock_at_clients([connection])
+    assert not is_open(client)
+    knocks.collect()
+    assert knocks.missed == {}
+    assert knocks.reset == ({connection} if "NAT" in host else set())
+
+
+@FAMILIES
+@pytest.mark.parametrize("host", ["NAT", "no NAT"])
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_the_next_connection_from_a_cut_port_gets_an_entry_of_its_own(stack, address, host, is_silent):
+    server = Server(stack, address)
+    client, connection = waiting_client(server)
+    nft(HOSTS[host] + "add rule inet test filter tcp dport 20000 tcp flags == syn drop" * is_silent)
+    for _ in range(2):
+        knocks = knock_at_clients([connection])
+        knocks.collect()
+        assert knocks.missed == ({connection: UNANSWERED} if is_silent else {})
+    if is_silent:
+        client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)  # as if its machine had lost power
+    client.close()
+    server.connect(20_000)
+    (flow,) = entries_to(server.place)
+    with open_netfilter(None) as netfilter:
+        assert nfnetlink.tcp_entry_of(*netlink.ask(netfilter, nfnetlink.get_flow(flow))).state is nfnetlink.TCPState.ESTABLISHED
 
 
 @FAMILIES

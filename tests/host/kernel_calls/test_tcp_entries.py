@@ -43,7 +43,29 @@ def test_an_entry_is_recognised_and_decoded(family):
     assert nfnetlink.tcp_entry_of(payload) is None
     payload += attribute(7, (99).to_bytes(4)) + tcp_details(nfnetlink.TCPState.ESTABLISHED)
     flow, *rest = nfnetlink.tcp_entry_of(payload)
-    assert (flow[1:4], rest) == (PLACES[family], [nfnetlink.TCPState.ESTABLISHED, 99, True])
+    assert (flow[1:4], rest) == (PLACES[family], [nfnetlink.TCPState.ESTABLISHED, 99, True, False])
+
+
+def body_of(request):
+    ((_, payload),) = messages(request)
+    return payload
+
+
+@pytest.mark.parametrize("family", PLACES)
+def test_the_entries_for_a_knock_at_a_client(family):
+    client, target, decoy = PLACES[family]
+    ended = nfnetlink.tcp_entry_of(body_of(nfnetlink.add_ended(client, target, 120)))
+    assert (ended.flow[1:5], ended[1:4]) == ((client, target, target, True), (nfnetlink.TCPState.TIME_WAIT, 120, True))
+    redirection = nfnetlink.flow_of(
+        nfnetlink.attributes_of_message(body_of(nfnetlink.add_redirection(target, decoy, client, 1)))
+    )
+    assert (redirection.client, redirection.target, redirection.seen_as) == (target, decoy, decoy)
+    for is_replaceable, details in (
+        (True, {4: b"\x0c\x0c", 5: b"\x0c\x0c"}),
+        (False, {1: b"\7", 4: b"\x08\x0c", 5: b"\x08\x0c"}),
+    ):
+        change = body_of(nfnetlink.set_replaceable(client, target, is_replaceable=is_replaceable))
+        assert attributes(attributes(nfnetlink.attributes_of_message(change)[4])[1]) == details
 
 
 @pytest.mark.parametrize(
