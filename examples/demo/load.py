@@ -16,6 +16,8 @@ from pyminuteman.host.netns.namespaces import enter
 VIP: Final = ("198.18.0.1", 80)
 DEADLINE_SECONDS: Final = 20.0
 """The manual asks clients to wait for more than 3 s. This leaves room for a busy machine, whose late requests are counted."""
+HANGING_SECONDS: Final = 15.0
+"""A request that is this old is reported while it is still open. The clients of a dead host have had their reset by then."""
 REPORT_SECONDS: Final = 0.1
 _STALL_SECONDS: Final = 0.25
 _BURST: Final = 10
@@ -28,6 +30,7 @@ class _Request:
     deadline: float
     answer: bytes = b""
     connected: bool = False
+    is_hanging: bool = False
 
 
 class Client:
@@ -37,6 +40,8 @@ class Client:
         """``rate`` requests a second."""
         self.finished: list[tuple[float, float, str, str, bool]] = []
         """The fields of :class:`demo.record.Request`."""
+        self.hanging: list[tuple[tuple[str, int], tuple[str, int], bool]] = []
+        """The requests that have begun to hang: their own end, the VIP, and whether they are connected."""
         self.selector: Final = selectors.DefaultSelector()
         self.stopping = False
         self.started = 0
@@ -84,10 +89,13 @@ class Client:
         self.selector.register(connection, selectors.EVENT_WRITE)
 
     def give_up(self) -> None:
-        """End the requests that are past their deadline."""
+        """Note the requests that hang, and end those that are past their deadline."""
         self._forgive_stall()
         at = self._turned_at
         for connection, request in list(self._running.items()):
+            if at > request.deadline - DEADLINE_SECONDS + HANGING_SECONDS and not request.is_hanging:
+                request.is_hanging = True
+                self.hanging.append((connection.getsockname(), self._target, request.connected))
             if at > request.deadline:
                 self._end(connection, request, "no answer in time")
 
@@ -152,7 +160,7 @@ def _generate(channel: Channel, client: Client) -> None:
         if now() >= report_at:
             report_at = now() + REPORT_SECONDS
             client.give_up()
-            channel.send(finished=client.finished, ended_until=client.ended_until)
-            client.finished = []
+            channel.send(finished=client.finished, hanging=client.hanging, ended_until=client.ended_until)
+            client.finished, client.hanging = [], []
     channel.send(finished=client.finished, started=client.started)
     client.selector.close()

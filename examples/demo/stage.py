@@ -11,10 +11,12 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from demo.floating import Floating
-from demo.load import VIP
+from demo.hanging import entries_of
+from demo.load import HANGING_SECONDS, VIP
 from demo.processes import Child, now
 from demo.record import Record, Request, percentile, shares
 from demo.tasks import PORT, Containers, Tasks
+from pyminuteman.addresses import format_endpoint
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.ipvs import IPVSTable
 from tests.support.cluster.daemon_cluster import DaemonCluster
@@ -28,6 +30,8 @@ HOLDER: Final = 3
 TICK_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.02
 RECENT_SECONDS: Final = 2.0
+_HANGING_SHOWN: Final = 5
+"""After that many, requests hang for the same reason, and reading the tables would hold up the show."""
 _UNTOLD: Final = frozenset({"sync", "source_good", "host", "vip_added", "vip_changed", "vip_removed", "member_updated"})
 """Kinds of events that say again what the demo says itself."""
 Emit = Callable[..., None]
@@ -80,11 +84,14 @@ class Traffic:
     """Requests it started since it was last told to; known once it has stopped."""
     ended_until: float = -math.inf
     """All requests that began before this time are in the record."""
+    hanging: list[Any] = field(default_factory=list)
+    """The rows of :attr:`demo.load.Client.hanging` that have not been looked at."""
 
     def receive(self) -> None:
         """Take in the reports that have arrived."""
         for message in self.child.channel.receive():
             self.record.add(message.get("finished", ()))
+            self.hanging += message.get("hanging", ())
             self.sent = message.get("started", self.sent)
             self.ended_until = message.get("ended_until", self.ended_until)
 
@@ -109,6 +116,8 @@ class Stage:
         self.silent: Final[set[int]] = set()
         """Nodes that have died."""
         self.repairs: Final[list[Repair]] = []
+        self._hung: Final[list[list[str]]] = []
+        """What was shown of each request that hung."""
         self._emit: Final = emit
         self._keep_going: Final = keep_going
         self._began: Final = now()
@@ -194,7 +203,8 @@ class Stage:
         )
         if bad:
             claimed = "no request from outside fails" if outside else "no request fails"
-            self.claim(False, claimed, f"{len(bad)} did (from the step's beginning: {first})")
+            entries = "".join(f"\n  {line}" for lines in self._hung for line in lines)  # the dashboard has scrolled on
+            self.claim(False, claimed, f"{len(bad)} did (from the step's beginning: {first}){entries}")
         elif text:
             self.claim(True, text)
 
@@ -233,10 +243,25 @@ class Stage:
             wait = max(min(end, tick_at) - now(), 0.0)
             for ready, _ in self._selector.select(wait if until is None else min(wait, POLL_SECONDS)):
                 ready.data.receive()
+                self._show_hanging(ready.data)
             if now() >= tick_at:
                 self.tick()
                 tick_at = now() + TICK_SECONDS
         return done
+
+    def _show_hanging(self, traffic: Traffic) -> None:
+        """Ask every node, because the floating address may have moved during the request."""
+        hanging, traffic.hanging = traffic.hanging, []
+        for client, vip, is_connected in hanging[: _HANGING_SHOWN - len(self._hung)]:
+            entries = []
+            for node in self.alive:
+                with self.cluster.namespaces.inside(node):
+                    entries += [f"  {NAMES[node]} {line}" for line in entries_of(tuple(client), tuple(vip))]
+            request = f"the request from {format_endpoint(*client)} to {format_endpoint(*vip)}"
+            heading = f"{request} has no {'answer' if is_connected else 'connection'} after {HANGING_SECONDS:g} s"
+            self._hung.append([heading, *(entries or ["  no node has an entry for it in conntrack or IPVS"])])
+            for line in self._hung[-1]:
+                self.note(line)
 
     def wait(self, what: str, true: Callable[[], bool], bound_seconds: float, *, since: float | None = None) -> float:
         """Play until something is so, and assert that it becomes so within the bound; the seconds it took.

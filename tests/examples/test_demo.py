@@ -363,6 +363,7 @@ def test_client_tells_a_reset_after_the_handshake_from_a_refusal(accepts: bool) 
 
 def test_client_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load, "DEADLINE_SECONDS", 0.3)
+    monkeypatch.setattr(load, "HANGING_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))  # it does not listen, and nobody else can
         free = closed.getsockname()[1]
@@ -375,6 +376,7 @@ def test_client_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
                 client.give_up()
             client.selector.close()
             assert [row[2:] for row in client.finished] == [("", error, port != free)]
+            assert [row[1:] for row in client.hanging] == [(("127.0.0.1", port), True)] * (port != free)
 
 
 def test_client_says_until_when_all_requests_have_ended() -> None:
