@@ -177,6 +177,9 @@ def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
     with ExitStack() as stack:
         try:
             netfilter = stack.enter_context(open_netfilter(None))
+            # A removed VIP's address goes soon, and a time limit doubles the system calls of each request.
+            # None is needed, because the kernel has answered when the sending returns (netlink_unicast_kernel).
+            netfilter.setblocking(False)
         except OSError:  # a client can be reset without conntrack
             netfilter = None
         tracking_of = cache(partial(_tracking_of, netfilter))
@@ -200,8 +203,7 @@ def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
 
 def _socket_at(virtual: RawEndpoint) -> socket.socket:
     with ExitStack() as on_failure:
-        sock = on_failure.enter_context(socket.socket(address_family(virtual[0])))
-        sock.setblocking(False)
+        sock = on_failure.enter_context(socket.socket(address_family(virtual[0]), socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
         # Only in repair mode can a port be bound at which a server of this host listens on all addresses.
         sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
         sock.bind(virtual)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from enum import IntEnum
+from functools import cache
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -41,6 +42,9 @@ _BY_SOURCE_ADDRESS, _BY_PROTOCOL, _BY_SOURCE_PORT = 1 << 0, 1 << 3, 1 << 4
 """The flags CTA_FILTER_F_* of ``net/netfilter/nf_internals.h``. Each flag for a destination follows that for the source."""
 _FLAGS: Final = Struct("=I")
 _SOURCE, _DESTINATION = 0, 1
+_ANY_ADDRESS: Final = {IPV4: b"\xfe" * 4, IPV6: b"\xfe" * 16}
+_ANY_PORT: Final = b"\xfd" * 2
+"""They mark the fields of a form. No attribute's header has these bytes."""
 
 Ends = tuple[bytes, ...]
 """The packed address and port of an entry's target, and those of its server."""
@@ -213,7 +217,7 @@ def add_translation(client: RawEndpoint, target: RawEndpoint, seen_as: RawEndpoi
     """
     body = _tcp_tuple(_ORIGINAL, client, target) + _tcp_tuple(_REPLY, target, client)
     body += _translation(_SOURCE_TRANSLATION, seen_as) + _translation(_DESTINATION_TRANSLATION, server)
-    body += attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, (_CONFIRMED | _FIXED_TIMEOUT).to_bytes(4))
+    body += _life(seconds, _CONFIRMED | _FIXED_TIMEOUT)
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(server[0]))
 
 
@@ -226,7 +230,7 @@ def add_redirection(source: RawEndpoint, decoy: RawEndpoint, target: RawEndpoint
     status = _CONFIRMED | _FIXED_TIMEOUT | _SEEN_REPLY | _ASSURED
     body = _tcp_tuple(_ORIGINAL, source, decoy) + _tcp_tuple(_REPLY, decoy, decoy)
     body += _translation(_DESTINATION_TRANSLATION, target)
-    body += attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, status.to_bytes(4))
+    body += _life(seconds, status)
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(target[0]))
 
 
@@ -237,7 +241,7 @@ def add_ended(client: RawEndpoint, target: RawEndpoint, seconds: int) -> bytes:
     (nf_conntrack_tcp_packet in net/netfilter/nf_conntrack_proto_tcp.c).
     """
     body = _tcp_tuple(_ORIGINAL, client, target) + _tcp_tuple(_REPLY, target, client)
-    body += attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, (_CONFIRMED | _SEEN_REPLY | _ASSURED).to_bytes(4))
+    body += _life(seconds, _CONFIRMED | _SEEN_REPLY | _ASSURED)
     body += _tcp_details(IN_TIME_WAIT, _HAS_SENT_FIN | _PICKED_UP)
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(target[0]))
 
@@ -250,6 +254,12 @@ def set_replaceable(client: RawEndpoint, target: RawEndpoint, *, is_replaceable:
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE, family=address_family(target[0]))
 
 
+@cache
+def _life(seconds: int, status: int) -> bytes:
+    return attribute(_TIMEOUT, seconds.to_bytes(4)) + attribute(_STATUS, status.to_bytes(4))
+
+
+@cache
 def _tcp_details(state: bytes, flags: int) -> bytes:
     with_mask = bytes((flags, _HAS_SENT_FIN | _PICKED_UP))
     details = state + attribute(_TCP_CLIENT_FLAGS, with_mask) + attribute(_TCP_SERVER_FLAGS, with_mask)
@@ -258,17 +268,33 @@ def _tcp_details(state: bytes, flags: int) -> bytes:
 
 def _translation(kind: int, to: RawEndpoint) -> bytes:
     family, address = parse_address(to[0])
+    return _translation_form(kind, family) % (address, to[1].to_bytes(2))
+
+
+@cache
+def _translation_form(kind: int, family: int) -> bytes:
     lowest_address = 1 if family == IPV4 else 4  # CTA_NAT_V4_MINIP or CTA_NAT_V6_MINIP. The highest is then the same.
-    ports = attribute(3 | NESTED, attribute(1, to[1].to_bytes(2)))  # CTA_NAT_PROTO, likewise
-    return attribute(kind | NESTED, attribute(lowest_address, address) + ports)
+    ports = attribute(3 | NESTED, attribute(1, _ANY_PORT))  # CTA_NAT_PROTO, likewise
+    return _form(attribute(kind | NESTED, attribute(lowest_address, _ANY_ADDRESS[family]) + ports), family)
 
 
 def _tcp_tuple(direction: int, sender: RawEndpoint, receiver: RawEndpoint) -> bytes:
-    source, source_port, destination, destination_port = pack_ends(sender, receiver)
-    first = 1 if address_family(sender[0]) == IPV4 else 3
-    addresses = attribute(first, source) + attribute(first + 1, destination)
-    ports = attribute(1, bytes((_TCP,))) + attribute(2, source_port) + attribute(3, destination_port)
-    return attribute(direction | NESTED, attribute(_TUPLE_IP | NESTED, addresses) + attribute(_TUPLE_PROTOCOL | NESTED, ports))
+    (family, source), (_, destination) = parse_address(sender[0]), parse_address(receiver[0])
+    return _tuple_form(direction, family) % (source, destination, sender[1].to_bytes(2), receiver[1].to_bytes(2))
+
+
+@cache
+def _tuple_form(direction: int, family: int) -> bytes:
+    first = 1 if family == IPV4 else 3
+    addresses = attribute(first, _ANY_ADDRESS[family]) + attribute(first + 1, _ANY_ADDRESS[family])
+    ports = attribute(1, bytes((_TCP,))) + attribute(2, _ANY_PORT) + attribute(3, _ANY_PORT)
+    parts = attribute(_TUPLE_IP | NESTED, addresses) + attribute(_TUPLE_PROTOCOL | NESTED, ports)
+    return _form(attribute(direction | NESTED, parts), family)
+
+
+def _form(encoded: bytes, family: int) -> bytes:
+    """A format with a field for each address and port. A large cut would spend much of its time on encoding."""
+    return encoded.replace(b"%", b"%%").replace(_ANY_ADDRESS[family], b"%b").replace(_ANY_PORT, b"%b")
 
 
 def set_timeout(flow: Flow, seconds: int) -> bytes:
