@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 import socket
 import subprocess
 import sys
@@ -15,38 +16,58 @@ import pytest
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.controller.backends.evidence.probe_records import DEAD_SECONDS
+from pyminuteman.host.kernel_calls.conntrack import find_flows
 from pyminuteman.host.sysctls import write_sysctl
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
 from tests.support.cluster.daemon_cluster import DaemonCluster
+from tests.support.forwarding import MASQUERADE, ROUTE, prepare_real_server
 from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
-PORT = 8000
+PORT, TCP_REPAIR = 8000, 19
 SETTINGS = {"ipvs.managed": "11.0.0.0/8,fd01::/16", "ipvs.max_loss_percent": "100"}
 
 
 class Site:
     """VIPs in both IP versions, and their clients on the balancing host, in its container and outside."""
 
-    def __init__(self, directory: Path, stack: contextlib.ExitStack, settings: dict[str, str]) -> None:
+    def __init__(
+        self, directory: Path, stack: contextlib.ExitStack, settings: dict[str, str], forward: str = MASQUERADE
+    ) -> None:
         self.cluster = stack.enter_context(DaemonCluster(SIZE, directory, settings=SETTINGS | settings, ipv6=True))
         self.host, self._stack = BalancedHost(self.cluster, stack), stack
         self.places = [(node, version) for node in (HOST, CONTAINER, OUTSIDE) for version in VIPS]
+        self._forward = forward
         for node in (FIRST, SECOND):
-            for version in VIPS:
-                self.host.serve(node, version, PORT)
+            if forward == ROUTE:
+                with self.cluster.namespaces.inside(node):
+                    prepare_real_server(forward, VIPS.values())
+            for version, vip in VIPS.items():
+                self.host.serve(node, version, PORT, vip if forward == ROUTE else "")
+        if forward == ROUTE:  # the servers answer the client directly
+            self.places = [(OUTSIDE, version) for version in VIPS]
 
     def describe(self, *nodes: int) -> None:
         """Give the VIPs a backend on each of these nodes."""
         document = ""
         for version in sorted({version for _, version in self.places}):
             vip = VIPS[version] if version == 4 else f"[{VIPS[version]}]"
-            document += f'[[vip]]\nlisten = "tcp://{vip}:{PORT}"\nscheduler = "rr"\n'
+            document += f'[[vip]]\nlisten = "tcp://{vip}:{PORT}"\nscheduler = "rr"\nforward = "{self._forward}"\n'
             for node in nodes:
                 document += f'[[vip.backend]]\naddress = "{self.host.address(node, version)}"\nport = {PORT}\n'
         self.cluster.say(HOST, document)
+
+    def wait_for_cut(self, node: int) -> None:
+        """Return as soon as the kernel has no backend on this node. The first resets follow 50 ms later."""
+        addresses = {self.host.address(node, version) for version in VIPS}
+        with self.cluster.table(HOST) as table:
+            for _ in range(int(PATIENCE_SECONDS / 0.005)):
+                if not any(row.address in addresses for rows in table.statistics().values() for row in rows.destinations):
+                    return
+                time.sleep(0.005)
+        pytest.fail("the backend stays")
 
     def connect(self) -> tuple[list[socket.socket], list[socket.socket]]:
         """Connect from every place to both backends. Return the clients of the first, and those of the second."""
@@ -220,12 +241,66 @@ def test_a_client_that_is_reset_connects_again_from_the_same_port(tmp_path: Path
     expect_answers(again)
 
 
+STRICT = """
+table inet strict {
+    chain input { type filter hook input priority 0; ct state invalid drop; }
+    chain output { type filter hook output priority 0; meta l4proto tcp ct state != { new, established, related } drop; }
+}
+"""
+
+
+@pytest.mark.parametrize("method", [MASQUERADE, ROUTE])
+def test_a_client_that_has_missed_its_reset_connects_again_from_the_same_port(
+    tmp_path: Path, stack: contextlib.ExitStack, method: str
+) -> None:
+    site = Site(tmp_path, stack, PATIENT_DAEMONS | {"ipvs.drain_seconds": "0"}, method)
+    site.places = [place for place in site.places if place[0] != HOST]
+    site.describe(FIRST, SECOND)
+    site.cluster.start([HOST])
+    first, _ = site.connect()
+    for node in {node for node, _ in site.places}:
+        site.host.run(
+            node, "nft", "table inet deaf { chain input { type filter hook input priority 0; tcp flags == syn drop; }; }"
+        )
+    site.describe(SECOND)
+    until(lambda: "got no reset at the client" in site.cluster.log(HOST), "the rounds are over")
+    for client, (node, version) in zip(first, site.places, strict=True):
+        port = client.getsockname()
+        client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)  # it then closes without a word
+        client.close()
+        with site.host.socket(node, version) as successor:
+            successor.bind(port)
+            successor.connect((VIPS[version], PORT))
+            expect_answers([successor])
+            with site.cluster.namespaces.inside(HOST):
+                assert not find_flows(successor.family, socket.IPPROTO_TCP, bool, [port[:2]], unanswered=False)
+
+
+@pytest.mark.parametrize("method", [MASQUERADE, ROUTE])
+def test_a_daemon_that_stops_just_after_a_cut_resets_through_a_strict_firewall(
+    tmp_path: Path, stack: contextlib.ExitStack, method: str
+) -> None:
+    site = Site(tmp_path, stack, PATIENT_DAEMONS | {"ipvs.drain_seconds": "0", "ipvs.on_exit": "flush"}, method)
+    site.describe(FIRST, SECOND)
+    site.cluster.start([HOST])
+    first, second = site.connect()
+    site.host.run(HOST, "nft", STRICT)
+    site.cluster.say(HOST, "# no VIP\n")
+    site.wait_for_cut(SECOND)
+    site.cluster.signal(HOST, signal.SIGTERM)
+    assert site.cluster.wait_ended(HOST) == 0
+    expect_resets(first + second)
+    for node in (FIRST, SECOND) if method == MASQUERADE else ():
+        assert not site.host.run(node, "ss", "--no-header", "--tcp", "state", "established")
+
+
 @pytest.mark.parametrize("drain_seconds", ["0", "1"])
 def test_the_clients_of_a_deleted_vip_are_reset(tmp_path: Path, stack: contextlib.ExitStack, drain_seconds: str) -> None:
     site = Site(tmp_path, stack, PATIENT_DAEMONS | {"ipvs.drain_seconds": drain_seconds})
     site.describe(FIRST, SECOND)
     site.cluster.start([HOST])
     first, second = site.connect()
+    site.host.run(HOST, "nft", STRICT)  # the address stays only for the first round, so that must pass
     site.describe(SECOND)
     expect_resets(first)
     site.cluster.say(HOST, "# no VIP\n")  # the resets of the first backend are still being repeated
@@ -252,3 +327,7 @@ def test_vips_apply_watch_resets_the_clients_of_a_removed_backend(tmp_path: Path
     site.describe(SECOND)
     expect_resets(first)
     expect_answers(second)
+    site.describe(FIRST)
+    site.wait_for_cut(SECOND)
+    watcher.terminate()
+    expect_resets(second)

@@ -7,6 +7,7 @@ IPVS only forgets them. A client that is waiting for an answer would hang, and a
 2. An end that has answered none gets further rounds, as long as each brings an answer. Before 6.0, Linux answers only 1,000
    knocks a second (``net.ipv4.tcp_challenge_ack_limit``).
 3. What is left then is counted and told, by its cause.
+4. No later process can find these connections. So an exit waits for the rounds that can help, for ``EXIT_SECONDS`` at most.
 """
 
 from __future__ import annotations
@@ -15,12 +16,13 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 import trio
 
 from pyminuteman._util.nurseries import open_background
-from pyminuteman.host.connections.knocks import ANSWER_SECONDS, Knocks, knock_at_clients, knock_at_servers
+from pyminuteman.host.connections.knocks import ANSWER_SECONDS, UNANSWERED, Knocks, knock_at_clients, knock_at_servers
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.netns.namespaces import in_namespace
 from pyminuteman.ipvs import ServiceKey
@@ -28,17 +30,21 @@ from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.searching.cuts import OPENING
 from pyminuteman.vips.model import BackendKey
 
+EXIT_SECONDS: Final = 5.0
+"""Long enough for three rounds, and half of the time that Docker gives a container to stop."""
+_NOT_TRIED: Final = "this process ended before it saw an answer"
+"""The cause until a round has found another."""
 _PAUSES_SECONDS: Final = (0.05, 0.6, 2.0)
 """Before each round. IPVS forgets the connections just after their destination, and a client answers only twice a second."""
 _FURTHER_PAUSE_SECONDS: Final = 1.0
 """By then the other kernel answers again."""
 _LATE_LOOKS: Final = 3
 _LOOK_SECONDS: Final = 0.2
-"""A pause begins with more looks for answers, which free the ports of distant clients."""
+"""A pause begins with more looks for answers, because those of distant ends come late."""
 _ROUND_TRIP_SECONDS: Final = 0.2
 """The round trip to a distant client."""
-_FIRST_ROUND_MAX_SECONDS: Final = 1.0
-"""No other change reaches the kernel while the reconciler waits for a first round."""
+_FIRST_ROUND_MAX_SECONDS: Final = 1.5
+"""Enough for thousands of clients. No other change reaches the kernel while the reconciler waits for a first round."""
 _WAITING_MAX: Final = 100_000
 _TALLIES_KEPT: Final = 10_000
 _CAUSES_TOLD: Final = 3
@@ -56,9 +62,9 @@ class Tally(NamedTuple):
 class _End:
     """The clients or the servers of some cut connections. ``missed`` has those that have answered no knock, with the cause."""
 
-    def __init__(self, knock: Callable[[Sequence[Connection]], Knocks], connections: Sequence[Connection]) -> None:
+    def __init__(self, knock: Callable[[Iterable[Connection]], Knocks], connections: Sequence[Connection]) -> None:
         self.knock = knock
-        self.missed = dict.fromkeys(connections, "")
+        self.missed = dict.fromkeys(connections, _NOT_TRIED)
         self.reset: set[Connection] = set()
         self._has_progressed = False
 
@@ -67,12 +73,15 @@ class _End:
         for connection in knocked:
             if connection not in missed:
                 self.missed.pop(connection, None)
-            elif self.missed.get(connection) == "":  # a later cause may be our own doing, as when a removed VIP has gone
+            elif self.missed.get(connection) == _NOT_TRIED:  # a later cause may be our own doing, as when a VIP has gone
                 self.missed[connection] = missed[connection]
         self._has_progressed = len(self.missed) < before
 
     def worth_another_round(self) -> list[Connection]:
         return list(self.missed) if self._has_progressed else []
+
+    def needs_last_round(self) -> bool:
+        return _NOT_TRIED in self.missed.values() or bool(self.worth_another_round())
 
     def explain(self) -> str:
         counts = Counter(self.missed.values())
@@ -97,6 +106,9 @@ class Resets:
         self._wake = trio.Event()
         self._first_round = trio.Event()
         """Set when the connections of the last :meth:`send` have had their first round."""
+        self._is_ending = trio.Event()
+        self._scopes: set[trio.CancelScope] = set()
+        """Those of the rounds that are under way. Only their deadline ends them."""
 
     def note(self, connections: Sequence[Connection], is_complete: bool) -> None:
         """Note connections that are about to be cut. The thread of a sync calls this, and never during :meth:`send`."""
@@ -142,57 +154,96 @@ class Resets:
         self._services = frozenset()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Run until cancelled, and then finish by rule 4. Cancel it only when no sync is running."""
+        self._is_ending = trio.Event()
         async with open_background() as nursery:
-            while True:
-                await self._wake.wait()
-                connections, self._waiting, self._wake = self._waiting, [], trio.Event()
-                # In a task of their own, because the address of a removed VIP would not outlast the rounds of earlier ones.
-                nursery.start_soon(self._reset, connections, self._first_round)
+            try:
+                while True:
+                    await self._wake.wait()
+                    self._start_waiting(nursery)
+            finally:
+                self.send()
+                self._start_waiting(nursery)
+                self._is_ending.set()
+                for scope in self._scopes:
+                    scope.deadline = trio.current_time() + EXIT_SECONDS
 
-    async def _reset(self, connections: Sequence[Connection], first_round: trio.Event) -> None:
+    def _start_waiting(self, nursery: trio.Nursery) -> None:
+        connections, self._waiting, self._wake = self._waiting, [], trio.Event()
+        if connections:
+            scope = trio.CancelScope(shield=True)
+            self._scopes.add(scope)
+            # In a task of their own, because the address of a removed VIP would not outlast the rounds of earlier ones.
+            nursery.start_soon(self._reset, connections, self._first_round, scope)
+
+    async def _reset(self, connections: Sequence[Connection], first_round: trio.Event, scope: trio.CancelScope) -> None:
         self._in_progress += len(connections)
         try:
-            # A client that is still connecting would take our SYN for an answer. By the last round it has repeated its own.
-            opened = [connection for connection in connections if connection.state not in OPENING]
             clients, servers = _End(knock_at_clients, connections), _End(knock_at_servers, connections)
-            first, second, third = _PAUSES_SECONDS
-            await trio.sleep(first)
-            paused_at = await self._round({clients: opened, servers: opened}, first_round)
-            await trio.sleep_until(paused_at + second)
-            not_reset = [connection for connection in opened if connection not in clients.reset]
-            paused_at = await self._round({clients: not_reset, servers: opened}, first_round)
-            await trio.sleep_until(paused_at + third)
-            paused_at = await self._round({clients: connections, servers: connections}, first_round)
-            while any((left := {end: end.worth_another_round() for end in (clients, servers)}).values()):
-                await trio.sleep_until(paused_at + _FURTHER_PAUSE_SECONDS)
-                paused_at = await self._round(left, first_round)
+            with scope:
+                await self._rounds(connections, clients, servers, first_round)
             for end, name, harm in (clients, "client", "hang until it next sends"), (servers, "server", "keep the session"):
                 if end.missed:
                     share = f"{len(end.missed):,} of {len(connections):,} connections that were cut"
                     self._tell(f"{share} got no reset at the {name}, which may {harm}: {end.explain()}")
         finally:
+            self._scopes.remove(scope)
             self._in_progress -= len(connections)
             if not self._in_progress and not self._waiting:
                 self._services = frozenset()
 
+    async def _rounds(self, connections: Sequence[Connection], clients: _End, servers: _End, first_round: trio.Event) -> None:
+        # A client that is still connecting would take our SYN for an answer. By the last round it has repeated its own.
+        opened = [connection for connection in connections if connection.state not in OPENING]
+        first, second, third = _PAUSES_SECONDS
+        await trio.sleep(first)
+        paused_at = await self._round({clients: opened, servers: opened}, first_round)
+
+        not_reset = [connection for connection in opened if connection not in clients.reset]
+        if await self._pause(paused_at + second, is_needed=bool(not_reset) or UNANSWERED in servers.missed.values()):
+            paused_at = await self._round({clients: not_reset, servers: opened}, first_round)
+
+        if await self._pause(paused_at + third, is_needed=clients.needs_last_round() or servers.needs_last_round()):
+            paused_at = await self._round({clients: connections, servers: connections}, first_round)
+
+        while any((left := {end: end.worth_another_round() for end in (clients, servers)}).values()):
+            await trio.sleep_until(paused_at + _FURTHER_PAUSE_SECONDS)
+            paused_at = await self._round(left, first_round)
+
+    async def _pause(self, until: float, *, is_needed: bool) -> bool:
+        """Wait for a round, and return whether to have it. An exit does not wait for one that is only a precaution."""
+        if is_needed:
+            await trio.sleep_until(until)
+            return True
+        with trio.move_on_at(until):
+            await self._is_ending.wait()
+        return not self._is_ending.is_set()
+
     async def _round(self, ends: Mapping[_End, Sequence[Connection]], first_round: trio.Event) -> float:
         """Knock, and wait for the answers. Return when the next pause has begun."""
         sent: dict[_End, Knocks] = {}
-        for end, connections in ends.items():
-            try:
-                sent[end] = await self._in_thread(partial(end.knock, connections))
-            except HostSetupError as failure:
-                sent[end] = Knocks(dict.fromkeys(connections, str(failure)))
-            first_round.set()  # the clients come first, and only they need the VIP's address
-        await self._collect(sent.values(), ANSWER_SECONDS)
-        paused_at = trio.current_time()
-        for _ in range(_LATE_LOOKS):
-            await self._collect(sent.values(), _LOOK_SECONDS)
-        for end, knocks in sent.items():
-            end.note(ends[end], knocks.missed)
-            end.reset |= knocks.reset
+        try:
+            for end, connections in ends.items():
+                sent[end] = await self._knock(end, connections)
+                first_round.set()  # the clients come first, and only they need the VIP's address
+            await self._collect(sent.values(), ANSWER_SECONDS)
+            paused_at = trio.current_time()
+            for _ in range(_LATE_LOOKS):
+                await self._collect(sent.values(), _LOOK_SECONDS)
+        finally:  # what is known at an exit's deadline counts too
+            for end, knocks in sent.items():
+                end.note(ends[end], dict(knocks.missed))  # a copy, since an abandoned thread may still be collecting
+                end.reset |= knocks.reset
         return paused_at
+
+    async def _knock(self, end: _End, connections: Sequence[Connection]) -> Knocks:
+        is_awaited = True
+        try:
+            return await self._in_thread(partial(end.knock, takewhile(lambda _: is_awaited, connections)))
+        except HostSetupError as failure:
+            return Knocks(dict.fromkeys(connections, str(failure)))
+        finally:
+            is_awaited = False  # this stops a thread that an exit's deadline has abandoned
 
     async def _collect(self, sent: Iterable[Knocks], after_seconds: float) -> None:
         if waiting := [knocks for knocks in sent if knocks.awaits_answers]:
@@ -202,4 +253,4 @@ class Resets:
                     await self._in_thread(knocks.collect)
 
     async def _in_thread[T](self, work: Callable[[], T]) -> T:
-        return await trio.to_thread.run_sync(in_namespace, self._netns, work, limiter=self._limiter)
+        return await trio.to_thread.run_sync(in_namespace, self._netns, work, limiter=self._limiter, abandon_on_cancel=True)

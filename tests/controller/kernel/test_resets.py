@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 
@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from pyminuteman.controller.kernel import resets
-from pyminuteman.host.connections.knocks import Knocks
+from pyminuteman.host.connections.knocks import UNANSWERED, Knocks
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.connections import Connection
 from tests.support.virtual_time import on_virtual_clock, running
@@ -52,7 +52,7 @@ async def test_rounds_go_on_while_they_bring_answers_and_the_rest_is_counted_by_
     cut = [replace(CUT, client_port=port) for port in range(10)]
     causes = dict(zip(cut, ["no route", "silent", "silent", *["later"] * 7], strict=True))
 
-    def knock(_connections: Sequence[Connection]) -> Knocks:
+    def knock(_connections: Iterable[Connection]) -> Knocks:
         if "later" in causes.values():
             causes.popitem()
         return Knocks(dict(causes))
@@ -67,7 +67,7 @@ async def test_rounds_go_on_while_they_bring_answers_and_the_rest_is_counted_by_
 async def test_a_first_round_does_not_wait_for_the_rounds_of_earlier_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     times: list[float] = []
 
-    def knock(_connections: Sequence[Connection]) -> Knocks:
+    def knock(_connections: Iterable[Connection]) -> Knocks:
         times.append(trio.current_time())
         return Knocks()
 
@@ -122,7 +122,7 @@ async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way() 
 async def test_a_connection_that_was_opening_is_reset_only_in_the_last_round(monkeypatch):
     opening, knocked = replace(CUT, client_port=4712, state="SYN_RECV"), []
     for end in "clients", "servers":
-        monkeypatch.setattr(resets, f"knock_at_{end}", lambda some, end=end: knocked.append((end, len(some))) or Knocks())
+        monkeypatch.setattr(resets, f"knock_at_{end}", lambda some, end=end: knocked.append((end, len(list(some)))) or Knocks())
     sender = resets.Resets(pytest.fail)
     async with running(sender.run):
         sender.note([CUT, opening], is_complete=True)
@@ -130,3 +130,48 @@ async def test_a_connection_that_was_opening_is_reset_only_in_the_last_round(mon
         await trio.sleep(10)
     assert knocked == [("clients", 1), ("servers", 1)] * 2 + [("clients", 2), ("servers", 2)]
     assert [tally.connections for tally in sender.tallies] == [1]
+
+
+def answered(connections):
+    knocks = Knocks()
+    knocks.reset.update(connections)
+    return knocks
+
+
+@pytest.mark.parametrize(
+    ("state", "cause", "times"),
+    [
+        pytest.param("ESTABLISHED", "", [0.05], id="answered"),
+        pytest.param("ESTABLISHED", UNANSWERED, [0.05, 0.65], id="a silent server"),
+        pytest.param("ESTABLISHED", "it is routed", [0.05], id="no round can help"),
+        pytest.param("SYN_RECV", "", [2.05], id="opening"),
+    ],
+)
+@on_virtual_clock
+async def test_an_exit_waits_for_the_rounds_that_can_help(monkeypatch, state, cause, times):
+    knocked_at, told = [], []
+
+    def knock(connections):
+        knocked_at.extend(trio.current_time() for _ in connections)
+        return Knocks({CUT: cause} if cause else {})
+
+    monkeypatch.setattr(resets, "knock_at_clients", answered)
+    monkeypatch.setattr(resets, "knock_at_servers", knock)
+    sender = resets.Resets(told.append)
+    async with running(sender.run):
+        sender.note([replace(CUT, state=state)], is_complete=True)
+    assert knocked_at == pytest.approx(times)
+    assert trio.current_time() == pytest.approx(times[-1])
+    assert [text.rpartition(": ")[2] for text in told] == [f"{cause} (1)"] * bool(cause)
+
+
+@on_virtual_clock
+async def test_an_exit_has_a_deadline_and_tells_what_was_left():
+    told = []
+    sender = resets.Resets(told.append)
+    sender._in_thread = lambda _work: trio.Event().wait()
+    async with running(sender.run):
+        sender.reset([CUT])
+        await trio.sleep(1)
+    assert trio.current_time() == pytest.approx(1 + resets.EXIT_SECONDS)
+    assert [text.rpartition(": ")[2] for text in told] == ["this process ended before it saw an answer (1)"] * 2

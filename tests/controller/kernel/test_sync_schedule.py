@@ -11,7 +11,9 @@ import trio
 
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.resets import Resets
+from pyminuteman.host.connections.knocks import Knocks
 from pyminuteman.ipvs import Destination, ServiceKey
+from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.records import Command
 from pyminuteman.ipvs.searching.tracked import Tracked
 from pyminuteman.ipvs.statistics import Connections
@@ -304,6 +306,23 @@ async def test_a_removal_without_a_drain_is_in_effect_only_after_its_cut(vips, w
         rig.kernel.connect(WEB, SECOND, active=1)
         await rig.apply(*vips)
         assert rig.kernel.weights() == weights
+
+
+@pytest.mark.parametrize("on_exit", ["keep", "drain", "flush"])
+@on_virtual_clock
+async def test_an_exit_sends_its_resets_while_the_vip_has_its_address(monkeypatch, on_exit) -> None:
+    addresses = []
+
+    def knock(_connections):
+        addresses.append(set(rig.host.addresses))
+        return Knocks()
+
+    for end in "clients", "servers":
+        monkeypatch.setattr(f"pyminuteman.controller.kernel.resets.knock_at_{end}", knock)
+    async with reconciling(host=True, resets=Resets(pytest.fail), on_exit=on_exit) as rig:
+        await rig.apply(vip(WEB, 1))
+        rig.reconciler.reset([Connection("TCP", "10.0.0.9", 4711, WEB.address, WEB.port, "10.0.0.2", 80, "ESTABLISHED", 0)])
+    assert addresses == [{WEB.address}] * 4  # two rounds, since these knocks confirm no reset
 
 
 @on_virtual_clock
