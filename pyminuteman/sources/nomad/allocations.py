@@ -4,6 +4,7 @@
    port, and is refused without one. An address on another network is used as it is, unless two hosts have it.
 2. IPVS bypasses its own host's port mappings, so that host needs the address on the bridge, or else Docker's proxy.
 3. An address on a host's bridge belongs to the allocation that has reported it last.
+4. Podman's driver registers an empty address for a container that has none. Such an instance is reached at its host's port too.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from pyminuteman.addresses import format_endpoint
 from pyminuteman.sources.nomad.answers import Allocation, Port, Registration, Report
 from pyminuteman.vips.policy import Networks
 
-_DEFAULT_BRIDGES: Final = Networks("172.26.64.0/20", "172.17.0.0/16")
-"""Nomad's and Docker's. They count only where the allocation cannot be read."""
+_DEFAULT_BRIDGES: Final = Networks("172.26.64.0/20", "172.17.0.0/16", "10.88.0.0/16")
+"""Nomad's, Docker's and Podman's. They count only where the allocation cannot be read."""
 _NO_PORT: Final = 'it has no port. Add port = "LABEL" to its service block, with a port of the group\'s network block'
 _NOT_KNOWN: Final = "{address} is on a host's bridge, and its allocation cannot be read, so its host's port is not known"
 _NOT_MAPPED: Final = (
-    "{address} is an address that other hosts have too, and no port of its host leads to it. "
+    "{trouble}, and no port of its host leads to it. "
     'Add port "LABEL" {{ to = {port} }} to the group\'s network block, and port = "LABEL" to the service block'
 )
 _FOR_THE_DRIVER: Final = ', and ports = ["LABEL"] to the task\'s config'
@@ -112,13 +113,21 @@ class Allocations:
         if not _is_inside(row, allocation):
             port = next((port for port in allocation.ports if port.number == row.port), None)
             return Endpoint(row.address, row.port) if port is None else self._mapped(row, row.address, port)
-        is_on_bridge = allocation.inner.get(row.label(allocation.owners), allocation.network == "bridge")
-        if not is_on_bridge and row.address not in ambiguous:
+        return self._locate_inside(row, allocation, ambiguous)
+
+    def _locate_inside(self, row: Registration, allocation: Allocation, ambiguous: Container[str]) -> Endpoint | str:
+        label = row.label(allocation.owners)
+        is_on_bridge = allocation.inner.get(label, allocation.network == "bridge")
+        if row.address and not is_on_bridge and row.address not in ambiguous:
             return Endpoint(row.address, row.port)
+        for own in allocation.ports if label in allocation.unmapped else ():
+            if own.label == label:
+                return Endpoint(own.address, own.inside)  # Nomad tells the task to listen there, in NOMAD_PORT_label
         if (port := _port_towards(row, allocation)) is not None:
             return self._mapped(row, port.address, port)
         advice = _NOT_MAPPED if allocation.network else _NOT_MAPPED + _FOR_THE_DRIVER
-        return advice.format(address=row.address, port=row.port or "PORT")
+        trouble = f"{row.address} is an address that other hosts have too" if row.address else "it has registered no address"
+        return advice.format(trouble=trouble, port=row.port or "PORT")
 
     def _mapped(self, row: Registration, address: str, port: Port) -> Endpoint:
         allocation = self.known[row.allocation]

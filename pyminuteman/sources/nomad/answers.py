@@ -20,6 +20,8 @@ MALFORMED: Final = (ValueError, TypeError, KeyError, AttributeError, RecursionEr
 _VARIABLE: Final = re.compile(r"\$\{[^${}]*\}")
 _DOCKERS_BRIDGE: Final = frozenset({"", "default", "bridge"})
 """The values of a task's ``network_mode`` that put it on its driver's default bridge."""
+_PODMANS_OWN: Final = _DOCKERS_BRIDGE | {"podman", "pasta", "slirp4netns", "host", "none"}
+"""Those with which Podman gives a task no address that other hosts can reach. Its default bridge is called ``podman``."""
 
 
 class Service(NamedTuple):
@@ -94,6 +96,7 @@ class Allocation(NamedTuple):
         published: The labels of the ports that a task's driver maps, each with that driver.
         job_index: The ``CreateIndex`` of its job.
         owners: Its group and its tasks, as the ids of their services name them.
+        unmapped: The labels of the ports at which a container listens in its host's network.
     """
 
     report: Report
@@ -104,6 +107,7 @@ class Allocation(NamedTuple):
     job_index: int = 0
     namespace: str = ""
     owners: frozenset[str] = frozenset()
+    unmapped: frozenset[str] = frozenset()
 
 
 class Wanted(NamedTuple):
@@ -168,6 +172,7 @@ def read_allocation(answer: Any) -> Allocation:
         int(job.get("CreateIndex", 0)),
         _text(answer.get("Namespace", "")),
         frozenset((f"group-{answer.get('TaskGroup')}", *(_text(task.get("Name", "")) for task in _rows(group.get("Tasks"))))),
+        frozenset(() if network else _unmapped(group)),
     )
 
 
@@ -187,15 +192,34 @@ def _port(port: Any) -> Port:
 def _inner(group: Any, network: str) -> Iterator[tuple[str, bool]]:
     """This follows GetAddress in client/serviceregistration/address.go, and detectIP in drivers/docker/driver.go."""
     for owner in group, *_rows(group.get("Tasks")):
-        drivers_network = _config(owner).get("network_mode", "")
-        is_on_bridge = network == "bridge" if network else drivers_network in _DOCKERS_BRIDGE
-        is_automatic = not network and drivers_network not in {*_DOCKERS_BRIDGE, "host"}
+        drivers_network = _drivers_network(owner, group)
+        is_podman = owner.get("Driver") == "podman"
+        is_on_bridge = drivers_network in (_PODMANS_OWN if is_podman else _DOCKERS_BRIDGE)
+        if network:
+            is_on_bridge = network == "bridge"
+        # Podman's driver advertises a container's address in every mode, even an empty one (StartTask in its driver.go).
+        is_automatic = is_podman or (not network and drivers_network not in {*_DOCKERS_BRIDGE, "host"})
         for block in _rows(owner.get("Services")):
             mode = block.get("AddressMode") or "auto"
             if block.get("Address") or mode == "host":
                 continue
             if mode != "auto" or is_automatic:
                 yield _text(block.get("PortLabel", "")), is_on_bridge
+
+
+def _drivers_network(task: Any, group: Any) -> str:
+    """A task's ``network_mode``. With Podman, ``task:NAME`` joins the network of another task of its group."""
+    mode = _text(_config(task).get("network_mode", ""))
+    for other in _rows(group.get("Tasks")):
+        if mode == f"task:{other.get('Name')}":
+            return _text(_config(other).get("network_mode", ""))
+    return mode
+
+
+def _unmapped(group: Any) -> Iterator[str]:
+    for task in _rows(group.get("Tasks")):
+        if _drivers_network(task, group) == "host":
+            yield from (_text(block.get("PortLabel", "")) for block in _rows(task.get("Services")))
 
 
 def _published(group: Any) -> Iterator[tuple[str, str]]:

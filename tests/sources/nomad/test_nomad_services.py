@@ -155,9 +155,9 @@ def test_an_allocation_gives_the_endpoint_on_its_bridge(answer, local, address):
     assert located(answer, address) == (f"{address}:2000", local, False)
 
 
-def of_docker(mode="", status="running", **config):
+def of_docker(mode="", status="running", driver="docker", **config):
     task = {
-        "Driver": "docker",
+        "Driver": driver,
         "Config": {"ports": ["http"], **config},
         "Services": [{"PortLabel": "http", "AddressMode": mode}],
     }
@@ -181,9 +181,29 @@ def test_a_task_of_dockers_driver_is_reached_at_its_hosts_port_unless_it_has_ano
     assert located(answer, *registered) == backend
 
 
+@pytest.mark.parametrize(
+    ("network_mode", "registered", "backend"),
+    [
+        ("", "10.88.0.2", (f"{HOST}:2000", "10.88.0.2:80")),
+        ("podman", "10.88.0.2", (f"{HOST}:2000", "10.88.0.2:80")),
+        ("task:first", "10.88.0.2", (f"{HOST}:2000", "10.88.0.2:80")),
+        ("pasta", "", (f"{HOST}:2000", "")),
+        ("host", "", (f"{HOST}:80", "")),
+        ("lan", "10.200.0.2", ("10.200.0.2:80", "")),
+        ("lan", "", (f"{HOST}:2000", "")),
+    ],
+)
+def test_podmans_driver_registers_the_containers_address_in_every_mode(network_mode, registered, backend):
+    answer = of_docker(driver="podman", network_mode=network_mode)
+    answer["Job"]["TaskGroups"][0]["Tasks"].append({"Name": "first", "Driver": "podman"})
+    answer["AllocatedResources"]["Shared"]["Ports"].insert(0, {"Label": "other", "HostIP": HOST, "Value": 2001})
+    assert located(answer, registered, 80) == (*backend, False)
+
+
 def test_an_address_on_a_bridge_is_refused_if_no_port_is_known_to_lead_there():
     assert 'ports = ["LABEL"]' in located(of_docker("driver", ports=[]), "172.17.0.2", 80)
     assert "cannot be read" in located(None, "172.26.64.2", 80)
+    assert "no address" in located(of_docker(driver="podman", ports=[]), "", 80)
 
 
 @pytest.mark.parametrize("status", ["running", "lost"])
