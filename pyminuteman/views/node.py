@@ -24,7 +24,7 @@ from pyminuteman.views.places import places_of
 from pyminuteman.views.problems import node_state, problems, source_state
 from pyminuteman.views.since import Since, member_since
 from pyminuteman.views.summary import summary_view
-from pyminuteman.vips.choosing.containers import container_names, containers_of
+from pyminuteman.vips.choosing.containers import container_names, containers_of, fixed_ports_of
 from pyminuteman.vips.resolution import BackendTarget
 
 _MAX_NAMES: Final = 5
@@ -227,11 +227,18 @@ def drains_view(observation: Observation) -> schema.Drains:
                 unknown=sorted(map(names, progress.unknown)),
                 host=progress.drain.host,
                 cut=progress.cut if progress.drain.cuts else None,
-                container="" if backend is None else container_names(backend),
+                container="" if backend is None else _containers_now(observation, (vip, backend)),
                 now_at=[] if backend is None else _now_at(observation, (vip, backend)),
             )
         )
     return schema.Drains(drains=drains, unmatched=_unmatched(observation))
+
+
+def _containers_now(observation: Observation, target: BackendTarget) -> str:
+    """A fixed port may have got another container since it was drained."""
+    places = places_of(observation, target) if fixed_ports_of(target[1]) else []
+    names = {backend.container.name for _, backend in places if backend.container}
+    return ", ".join(sorted(names)) or container_names(target[1])
 
 
 def _now_at(observation: Observation, target: BackendTarget) -> list[str]:

@@ -14,7 +14,9 @@ from pyminuteman.vips.resolution import BackendTarget, Resolution
 def keys_of(observation: Observation, called: BackendKey) -> set[BackendKey]:
     """The addresses and ports that an address, a host name, a container or the order for containers stands for."""
     if isinstance(called, BoundKey):
-        return {as_given(called)}.union(*(keys_of(observation, container) for container in called.containers))
+        return {as_given(called), *called.fixed_ports}.union(
+            *(keys_of(observation, container) for container in called.containers)
+        )
     if isinstance(called, ContainerKey) or is_host_name(called.address):
         return observation.index.backends.keys_of(observation.desired.resolutions, called)
     return {called}

@@ -14,7 +14,7 @@ from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.places import places_of, vips_called
 from pyminuteman.views.traffic import service_text
-from pyminuteman.vips.choosing.containers import bind, orders_meant
+from pyminuteman.vips.choosing.containers import bind, orders_meant, with_fixed_ports
 from pyminuteman.vips.choosing.host_names import parse_backend
 from pyminuteman.vips.model import InvalidVIPError, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
@@ -79,7 +79,7 @@ def _find_among(text: str, observation: Observation, groups: Sequence[Sequence[R
 def find_backend(text: str, vip_text: str, observation: Observation) -> BackendTarget:
     """Find a backend by address or host name, and port, behind one VIP or, if ``vip_text`` is empty, behind all.
 
-    If it is a container, the result stands for that container.
+    If it is a container, the result stands for that container, and for its port if that is fixed.
     """
     try:
         backend = parse_backend(text)
@@ -87,7 +87,10 @@ def find_backend(text: str, vip_text: str, observation: Observation) -> BackendT
         raise BadTarget(400, "bad_request", str(error), _BACKEND_HINT) from None
     vip = find_vip(vip_text, observation) if vip_text else None
     if places := places_of(observation, (vip, backend)):
-        return vip, bind(backend, (found for _, found in places))
+        bound = bind(backend, (found for _, found in places))
+        if any(found.has_fixed_port for _, found in places):
+            bound = with_fixed_ports(bound, (found for _, found in places_of(observation, (vip, bound))))
+        return vip, bound
     # An override can be removed even after its backend has gone, or its container has moved.
     times = {target: mark.at for target, (_, mark) in observation.weights.items()}
     times |= {target: mark.at for target, mark in observation.backend_drains.items()}

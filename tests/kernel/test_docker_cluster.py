@@ -185,6 +185,27 @@ def test_a_server_that_ends_at_once_is_drained_before(stage: DockerStage) -> Non
     stage.wait_for({stage.at("web1"): 1, places["web2"]: 1})
 
 
+def test_the_drain_of_a_fixed_port_covers_the_next_container_and_that_of_a_range_does_not(stage: DockerStage) -> None:
+    engine, ports = stage.engines[0], {"fixed": "8081:80", "chosen": "8090-8091:80"}
+
+    def deploy(name: str, count: int = 1) -> set[str]:
+        for number in range(count):
+            engine.run(f"{name}{number}", LABELS, "-p", ports[name.rpartition("-")[0]], command=AT_ONCE)
+        return {stage.at(f"{name}{number}") for number in range(count)}
+
+    drained = deploy("fixed-old") | deploy("chosen-old")
+    stage.wait_for(dict.fromkeys(drained, 1))
+    for place in drained:
+        assert minuteman(stage, "drain", "backend", place, "--yes").returncode == 0
+    engine.docker("rm", "-f", "fixed-old0", "chosen-old0")
+    (fixed,), chosen = deploy("fixed-new"), deploy("chosen-new", 2)
+    stage.wait_for({fixed: 0} | dict.fromkeys(chosen, 1))
+    assert "(fixed-new0)" in minuteman(stage, "drain", "list").stdout
+    for place in drained:
+        assert minuteman(stage, "undrain", "backend", place).returncode == 0
+    stage.wait_for(dict.fromkeys({fixed, *chosen}, 1))
+
+
 def test_a_container_without_a_port_is_reported_with_a_hint(stage: DockerStage) -> None:
     stage.engines[0].run("web1", LABELS)
     stage.cluster.wait_until(lambda: "web1" in minuteman(stage, "status").stdout, "the status has it")

@@ -5,7 +5,8 @@ An override is a last-writer-wins register named after its target (``drain/node/
 An override by host name has the name's hash for the address, and ``named/`` before its key.
 
 The override of a container is stored at the address that was given, where 0.10.0 obeys it and can undo it. Its value names the
-container. It moves to a key below ``aside/`` if that address is needed for another override.
+container. It moves to a key below ``aside/`` if that address is needed for another override. Its fixed ports come
+last in the value, so 0.11.0 still follows the container.
 
 Undoing writes an undo record in its place, so that every node can report who undid it. :func:`prune` removes that later, and
 :func:`make_room` does so early if the store is getting full.
@@ -33,7 +34,7 @@ from pyminuteman.kv.errors import TooManyKeys
 from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership.records import MSGPACK_CAPS
-from pyminuteman.vips.choosing.containers import BoundKey, as_given, containers_of, orders_meant
+from pyminuteman.vips.choosing.containers import BoundKey, as_given, containers_of, fixed_ports_of, orders_meant
 from pyminuteman.vips.model import WEIGHT_MAX, Backend, BackendKey, ContainerKey, VIPKey, canonical_name, check_port
 from pyminuteman.vips.resolution import Adjustments, BackendTarget
 
@@ -163,6 +164,7 @@ def _covered(
 ) -> Iterator[BackendTarget]:
     """The rules are those of :mod:`pyminuteman.vips.choosing.containers`."""
     yield from ((only, container) for container in called.containers)
+    yield from ((only, key) for key in called.fixed_ports)  # also while it is empty, or the next container would get clients
     for key in {as_given(called), *chain.from_iterable(map(keys_of, called.containers))}:
         for vip, backend in backends_at(key):
             if backend.container is None and only in {None, vip}:
@@ -314,13 +316,17 @@ async def _set(store: Store, kind: str, target: OverrideTarget, override: Overri
         await store.update(key, Assign(value))
         return
     vip, called = target
-    outdated = []
+    outdated, left = [], []
     for other_vip, other in _times(store, kind, target):
         if other_vip != vip or not isinstance(other, BoundKey):
             continue
         other_key = _key(kind, (vip, other))
-        is_outdated = other.containers <= containers_of(called)
-        if other_key == key and not is_outdated:
+        has_its_port = as_given(called) in other.fixed_ports
+        is_outdated = has_its_port or other.containers <= containers_of(called)
+        if other.fixed_ports and not has_its_port:
+            if other.containers and is_outdated:
+                left.append(other)
+        elif other_key == key and not is_outdated:
             aside = _key(kind, (vip, replace(other, is_set_aside=True)))
             await _copy(store, key, aside)  # first, so that its container is never without it
         elif other_key != key and is_outdated:
@@ -328,6 +334,16 @@ async def _set(store: Store, kind: str, target: OverrideTarget, override: Overri
     await store.update(key, Assign(value))
     for earlier in outdated:  # a container has one drain and one weight, at whichever of its addresses they were given
         await store.update(_key(kind, earlier), Assign(_packed(earlier, override, None, undone=True)))
+    for port in left:  # its container has moved and has the new override now, but the port may have another container
+        await _keep_only_ports(store, _key(kind, (vip, port)), (vip, replace(port, containers=frozenset())))
+
+
+async def _keep_only_ports(store: Store, key: SharedKey, target: BackendTarget) -> None:
+    value = store.read(key)
+    if value is None or _is_undone(value):
+        return  # it was ended during the writes before
+    record = _read(value)
+    await store.update(key, Assign(_packed(target, replace(record.override, by=record.override.author), record.weight)))
 
 
 async def _copy(store: Store, source: SharedKey, destination: SharedKey) -> None:
@@ -359,9 +375,12 @@ def _times(store: Store, kind: str, target: BackendTarget) -> dict[BackendTarget
     key = _key(kind, (vip, as_given(called)))
     if (at_address := store.read(key)) is not None:
         related[key] = at_address
-    for container in containers_of(called):
-        name = packb(container.name)  # a search in the encoded values spares the decoding of all others
-        related |= {key: value for key, value in store.shared(kind).items() if isinstance(value, bytes) and name in value}
+    # A search in the encoded values spares the decoding of all others.
+    wanted = [packb(container.name) for container in containers_of(called)]
+    if isinstance(called, BoundKey):
+        wanted.append(packb([called.address, called.port]))
+    for text in wanted:
+        related |= {key: value for key, value in store.shared(kind).items() if isinstance(value, bytes) and text in value}
     overrides = read_overrides(related)
     if kind == WEIGHT:
         return {target: override.at for target, (_, override) in overrides.weights.items()}
@@ -375,6 +394,8 @@ def _packed(target: OverrideTarget, override: Override, weight: int | None, *, u
         plain_target = [None if vip is None else plain_key(vip), backend.address, backend.port]
         if isinstance(backend, BoundKey):
             plain_target.append(_plain_containers(backend))
+        if fixed := fixed_ports_of(backend):
+            plain_target.append([[port.address, port.port] for port in sorted(fixed)])
     fields = [override.by[:_TEXT_MAX], override.at, override.reason[:_TEXT_MAX], weight, plain_target, _VERSION]
     if undone:
         fields.append(True)
@@ -439,8 +460,9 @@ def _target_of(name: str, record: _Record) -> OverrideTarget:
         return node
     prefix = WEIGHT if is_weight(name) else _BACKEND
     target = record.target
-    if target is not None and isinstance(target[1], BoundKey):
-        target = target[0], replace(target[1], is_set_aside=name.startswith(_ASIDE))
+    if target is not None and isinstance(target[1], BoundKey) and name.startswith(_ASIDE):
+        # 0.11.0 also sets an override of a fixed port aside, when a later one takes that port.
+        target = target[0], replace(target[1], is_set_aside=True, fixed_ports=frozenset())
     if target is None or name != _name(prefix, target):
         raise ValueError("the value is of another backend")
     needs_weight = is_weight(name) and not record.undone
@@ -449,13 +471,14 @@ def _target_of(name: str, record: _Record) -> OverrideTarget:
     return target
 
 
-def _backend(host: Any, port: Any, containers: Any = None, *_later: Any) -> BackendKey:
+def _backend(host: Any, port: Any, containers: Any = None, fixed: Any = None, *_later: Any) -> BackendKey:
     if isinstance(host, str) and is_host_name(host):
         check_port(port)
         return BackendKey(canonical_name(host), port)
     key = Backend(host, port).key  # Backend validates address and port; BackendKey does not
-    if isinstance(containers, list) and containers:
-        return BoundKey(key.address, key.port, frozenset(ContainerKey(*plain) for plain in containers))
+    ports = frozenset(Backend(address, number).key for address, number in fixed or ())
+    if isinstance(containers, list) and (containers or ports):
+        return BoundKey(key.address, key.port, frozenset(ContainerKey(*plain) for plain in containers), fixed_ports=ports)
     return key
 
 

@@ -22,6 +22,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import Enum
 from ipaddress import IPv4Network, IPv6Network, ip_network
+from itertools import chain
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -84,6 +85,8 @@ class Place(NamedTuple):
     network: str
     """The network's id, a key of :func:`network_drivers`."""
     addresses: tuple[str, ...]
+    fixed: tuple[str, ...] = ()
+    """The addresses that its operator has asked for, as with ``--ip``."""
 
 
 PortKey = tuple[Protocol, int]
@@ -102,6 +105,7 @@ class Container:
         stop_seconds: How long ``docker stop`` then waits; infinite if it never kills.
         has_never_passed: It was seen to turn unhealthy without having been healthy since its start.
         undecided_seconds: How long after its start its health check has a result, unless the check hangs.
+        fixed_ports: The ports of the host that its operator has asked for by their numbers, and not as a range.
     """
 
     id: str
@@ -117,6 +121,7 @@ class Container:
     stop_seconds: float = _STOP_SECONDS
     has_never_passed: bool = False
     undecided_seconds: float = inf
+    fixed_ports: frozenset[int] = frozenset()
 
     @property
     def takes_connections(self) -> bool:
@@ -232,7 +237,18 @@ def read_container(answer: object) -> Container | None:
         signal_number(config.get("StopSignal")) or int(signal.SIGTERM),
         _stop_seconds(config.get("StopTimeout")),
         undecided_seconds=0.0 if _was_paused(health) else _undecided_seconds(table(config.get("Healthcheck"))),
+        fixed_ports=_fixed_ports(table(host.get("PortBindings"))),
     )
+
+
+def _fixed_ports(asked: Mapping[str, Any]) -> frozenset[int]:
+    """Docker keeps the request here: ``HostPort`` is empty, 0 or a range if the engine is to choose, and ``-P`` adds nothing.
+
+    Podman chooses when it creates a container, and reports the result as if it had been asked for (makeInspectPortBindings in
+    libpod). So all its ports count as fixed. They do not change at a restart, and it hardly ever chooses one twice.
+    """
+    bindings = chain.from_iterable(_ports({}, asked).values())
+    return frozenset(binding.port for binding in bindings)
 
 
 def _undecided_seconds(check: Mapping[str, Any]) -> float:
@@ -285,9 +301,8 @@ def _places(networks: Mapping[str, Any]) -> tuple[Place, ...]:
     places = []
     for name, row in sorted(networks.items()):
         known = [address(table(row).get(key)) for key in ("IPAddress", "GlobalIPv6Address")]
-        places.append(
-            Place(text(table(row).get("NetworkID")) or name, tuple(address for address in known if address is not None))
-        )
+        asked = [address(table(table(row).get("IPAMConfig")).get(key)) for key in ("IPv4Address", "IPv6Address")]
+        places.append(Place(text(table(row).get("NetworkID")) or name, tuple(filter(None, known)), tuple(filter(None, asked))))
     return tuple(places)
 
 

@@ -248,7 +248,12 @@ class _Claims:
         """Add what no document can say: which container it is, whether that can serve, and where the port of its check is."""
         host = next(iter(self._host_network.hosts), "")
         is_unready = not container.takes_connections and not self._is_last_resort(container)
-        backend = replace(backend, container=_container_key(host, number, container), is_unready=is_unready)
+        backend = replace(
+            backend,
+            container=_container_key(host, number, container),
+            is_unready=is_unready,
+            has_fixed_port=_is_fixed(container, backend),
+        )
         if container.phase is not Phase.RUNNING:
             backend = replace(backend, is_halted=True)
         if self._is_last_resort(container):
@@ -276,6 +281,17 @@ def _container_key(host: str, number: int, container: Container) -> ContainerKey
     if len(name) > _NAME_MAX or not (name.isascii() and name.isprintable()):
         name = container.id[:12]
     return ContainerKey(host, number, name)
+
+
+def _is_fixed(container: Container, backend: Backend) -> bool:
+    """Whether the operator, and not the engine, has chosen where a backend is."""
+    if container.mode == "host":
+        return True
+    if _has_address(container, backend.address):
+        return any(backend.address in place.fixed for place in container.places)
+    if container.mode.startswith("container:"):
+        return True  # the ports of a Podman pod outlast its members
+    return backend.port in container.fixed_ports
 
 
 def _ipv4_inside(container: Container, number: int, host_network: HostNetwork) -> BackendKey | None:

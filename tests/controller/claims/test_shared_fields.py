@@ -26,6 +26,7 @@ OF_BACKEND = {
     "container": ContainerKey("10.0.0.9", 80, "Shop_1"),
     "is_unready": True,
     "needs_docker_proxy": True,
+    "has_fixed_port": True,
 }
 OF_SETTINGS = {
     "scheduler": "rr",

@@ -1,4 +1,4 @@
-"""A drain or a weight of a container follows that container, and applies to no other."""
+"""A drain or a weight of a container follows that container, and applies to another only at a fixed port."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from pyminuteman.views.node import drains_view
 from pyminuteman.views.places import places_of
 from pyminuteman.views.targets import find_backend, find_drained
 from pyminuteman.views.vips import backends_view
+from pyminuteman.vips.choosing.containers import BoundKey
 from pyminuteman.vips.claims import Claim, join
 from pyminuteman.vips.model import VIP, Backend, BackendKey, ContainerKey, InvalidVIPError
 from tests.controller.virtual_cluster import open_cluster
@@ -29,6 +30,10 @@ WEB, OTHER = "11.0.0.1", "11.0.0.2"
 
 def container(name, port, inside=80, **more):
     return Backend(HOST, port, container=ContainerKey(HOST, inside, name), **more)
+
+
+def fixed(name, port, **more):
+    return container(name, port, has_fixed_port=True, **more)
 
 
 class Site:
@@ -192,8 +197,8 @@ def test_a_container_needs_a_name_but_no_host():
 
 
 def test_a_copy_without_the_container_is_no_conflict():
-    named = VIP.tcp(WEB, 80, [container("blue", 1)])
-    bare = named.with_backends([replace(named.backends[0], container=None)])
+    named = VIP.tcp(WEB, 80, [fixed("blue", 1)])
+    bare = named.with_backends([replace(named.backends[0], container=None, has_fixed_port=False)])
     for first, second in (named, bare), (bare, named):
         assert join([Claim(first, node="a"), Claim(second, node="b")]) == (named, ())
 
@@ -215,3 +220,61 @@ async def test_the_wait_after_a_deploy_checks_the_container_that_has_taken_the_p
             await site.run(*backends)
             await asked.why_not_checked(f"{HOST}:1", "")
         assert checked == ["v1", "v2"]
+
+
+@pytest.mark.parametrize("vip", ["", f"tcp://{WEB}:80"])
+@on_virtual_clock
+async def test_the_drain_of_a_fixed_port_covers_each_next_container_until_one_undrain(vip):
+    async with blue_and_green() as site:
+        await site.run(fixed("v1", 1), fixed("green", 2))
+        await site.order("drain", 1, vip=vip)
+        for name in "v2", "v3":
+            await site.run(fixed("green", 2))
+            await site.run(fixed(name, 1), fixed("green", 2))
+            assert site.weights() == {2: 1}
+            assert await site.listed() == ([(name, f"{HOST}:1", [f"{HOST}:1"])], [])
+            await site.order("drain", 1, vip=vip)
+        assert site.events() == (3, 0)
+        await site.run(fixed("v1", 1), fixed("green", 2))
+        await site.order("undrain", 1, vip=vip)
+        assert (site.weights(), await site.listed()) == ({1: 1, 2: 1}, ([], []))
+
+
+@on_virtual_clock
+async def test_the_weight_of_a_fixed_port_waits_until_the_next_container_is_ready():
+    async with blue_and_green() as site:
+        await site.run(fixed("v1", 1))
+        await site.order("set_weight", 1, 5)
+        await site.run(fixed("v2", 1, weight=0, is_unready=True), fixed("green", 2))
+        assert site.weights() == {2: 1}
+        await site.run(fixed("v2", 1), fixed("v1", 3))
+        assert site.weights() == {1: 5, 3: 5}
+        await site.order("set_weight", 3, 7)
+        assert site.weights() == {1: 5, 3: 7}, "the container and its former port now have a weight each"
+        await site.order("set_weight", 3, 8)
+        await site.order("clear_weight", 1)
+        assert site.weights() == {1: 1, 3: 8}
+
+
+@on_virtual_clock
+async def test_a_fixed_port_is_drained_and_undrained_at_each_address_of_its_container():
+    async with blue_and_green() as site:
+
+        async def deploy(name):
+            await site.run(fixed(name, 1), other=[replace(fixed(name, 1), address="10.0.0.8")])
+
+        await deploy("v1")
+        await site.order("drain", 1)
+        await deploy("v2")
+        assert (site.weights(), site.weights(OTHER)) == ({}, {})
+        await site.commands.undrain(find_backend("10.0.0.8:1", "", await site.nodes[1].status.observe()), **ANN)
+        await trio.sleep(2)
+        assert (site.weights(), site.weights(OTHER)) == ({1: 1}, {1: 1})
+
+
+@on_virtual_clock
+async def test_a_drain_that_the_last_release_gave_at_a_fixed_port_stays_with_its_container():
+    async with blue_and_green() as site:
+        await site.commands.drain((None, BoundKey(HOST, 1, frozenset({fixed("v1", 1).container}))), **ANN)
+        await site.run(fixed("v2", 1), fixed("v1", 3))
+        assert site.weights() == {1: 1}

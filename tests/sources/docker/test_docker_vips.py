@@ -706,3 +706,28 @@ def test_a_container_with_an_overlong_name_is_known_by_its_id() -> None:
     long = replace(container(VIP), name="x" * 300)
     (vip,) = ContainerVIPs().state([long], HERE).vips
     assert [backend.container for backend in vip.backends] == [ContainerKey("10.0.0.5", 80, long.id[:12])]
+
+
+OWN_ADDRESS = {"lan": {"NetworkID": "n1", "IPAddress": "10.0.0.77", "IPAMConfig": {"IPv4Address": "10.0.0.77"}}}
+
+
+@pytest.mark.parametrize(
+    ("asked", "options", "is_fixed"),
+    [
+        ("8080", {}, True),
+        ("8081", {}, False),
+        ("", {}, False),
+        ("0", {}, False),
+        ("8080-8090", {}, False),
+        (None, {}, False),
+        (None, {"mode": "container:pod"}, True),
+        (None, HOST_NETWORK, True),
+        (None, MACVLAN, False),
+        (None, MACVLAN | {"networks": OWN_ADDRESS}, True),
+    ],
+)
+def test_a_port_is_fixed_unless_the_engine_has_chosen_it(asked, options, is_fixed) -> None:
+    row = answer(exposed=["80/tcp"], **options)
+    row["HostConfig"]["PortBindings"] = None if asked is None else {"80/tcp": [{"HostIp": "", "HostPort": asked}]}
+    (vip,) = ContainerVIPs().state(filter(None, [read_container(row)]), replace(HERE, is_podman=True)).vips
+    assert [backend.has_fixed_port for backend in vip.backends] == [is_fixed]
