@@ -77,6 +77,7 @@ class SourceState:
         holder_wins: Internal. Whether a rival that already has its VIP keeps it. A source forgets that at a restart.
         seniority: Internal. Of two services that as many nodes name for a VIP, the one with the lower number gets it.
         unfinished: Internal. VIPs from a file that is still being written. A node prefers its claims from before its restart.
+        awaits_removals: Internal. Whether a later state may bring the removals of the edit that has led to this one.
     """
 
     vips: tuple[VIP, ...] = ()
@@ -90,6 +91,7 @@ class SourceState:
     holder_wins: bool = field(default=False, repr=False, compare=False, kw_only=True)
     seniority: Mapping[str, int] = field(default_factory=dict, repr=False, compare=False, kw_only=True)
     unfinished: frozenset[VIPKey] = field(default=frozenset(), repr=False, kw_only=True)
+    awaits_removals: bool = field(default=False, repr=False, kw_only=True)
 
     @classmethod
     def of(cls, vips: Iterable[VIP], problems: Iterable[SourceProblem] = (), unknown: Iterable[VIPKey | None] = ()) -> Self:

@@ -14,7 +14,7 @@ import errno
 import os
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
@@ -125,11 +125,15 @@ class Changes:
         everything: Events were lost, or the directory was replaced.
         names: Files that had events.
         whole: The subset that is complete (closed, or moved here).
+        moved: The subset that was moved here, and not written since. The directory's own name stands for the directory.
+        written: The subset that was written and closed under this name.
     """
 
     everything: bool
     names: set[str]
     whole: set[str]
+    moved: set[str] = field(default_factory=set, compare=False)
+    written: set[str] = field(default_factory=set, compare=False)
 
     def __bool__(self) -> bool:
         return self.everything or bool(self.names)
@@ -251,8 +255,11 @@ class DirectoryWatch:
                     self._inotify.remove(self._above)
                     self._above = -1
                 changes.everything |= event.name in {"", self.directory.name}
+                if event.mask & IN_MOVED_TO and event.name == self.directory.name:
+                    changes.moved.add(event.name)
 
     def _name(self, event: Event, changes: Changes) -> None:
+        was_written = event.name in self.being_written
         if event.mask & (_WHOLE | _BEGUN_OR_GONE):
             self.being_written.discard(event.name)
         elif event.mask & IN_MODIFY and len(self.being_written) < _NAMES_MAX:
@@ -265,3 +272,9 @@ class DirectoryWatch:
             changes.whole.add(event.name)
         elif event.mask & (_BEGUN_OR_GONE | IN_MODIFY):
             changes.whole.discard(event.name)
+        if event.mask & IN_MOVED_TO:
+            changes.moved.add(event.name)
+            changes.written.discard(event.name)
+        elif event.mask & IN_CLOSE_WRITE and was_written:  # touch closes a file too, but writes nothing
+            changes.moved.discard(event.name)
+            changes.written.add(event.name)

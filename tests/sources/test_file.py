@@ -59,11 +59,12 @@ async def test_a_file_is_followed_however_it_is_written(tmp_path: Path) -> None:
         assert source.status.reason == ""
         assert source.status.last_good_at is not None
         path.write_text(toml("11.0.0.2"))  # in place
-        assert keys(await anext(states)) == ["11.0.0.2:80"]
+        assert keys(await anext(states)) == ["11.0.0.1:80", "11.0.0.2:80"]
         write(path, toml("11.0.0.3"))  # moved into place
         assert keys(await anext(states)) == ["11.0.0.3:80"]
         path.rename(tmp_path / "vips.toml~")  # as some editors do
         path.write_text(toml("11.0.0.4"))
+        assert keys(await anext(states)) == ["11.0.0.3:80", "11.0.0.4:80"]
         assert keys(await anext(states)) == ["11.0.0.4:80"]
 
 
@@ -252,7 +253,7 @@ async def test_a_file_that_is_moved_away_to_be_written_anew_is_not_gone(
         path.unlink()
         await until_async(lambda: source.status.counters["looks"] > looks)  # it was seen to be missing
         path.write_text(toml("11.0.0.2"))
-        assert keys(await anext(states)) == ["11.0.0.2:80"]
+        assert keys(await anext(states)) == ["11.0.0.1:80", "11.0.0.2:80"]
 
 
 @pytest.mark.trio

@@ -79,7 +79,7 @@ async def test_a_file_may_be_missing_for_a_second_while_an_editor_replaces_it(tm
             await trio.sleep(0.7)
             (tmp_path / "a.json").write_text(document(backend))
             await trio.sleep(3)
-        assert list(map(weights, states)) == [ONE, TWO, ONE]
+        assert list(map(weights, states)) == [ONE, ONE | TWO, TWO, ONE | TWO, ONE]
         (tmp_path / "a.json").unlink()
         await until_async(lambda: not states[-1].vips, seconds=3)
 

@@ -1,7 +1,8 @@
-"""A file that is still being written removes nothing, whatever causes a reading."""
+"""A file that is still being written removes nothing, unless a reload says that it is complete."""
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from pyminuteman._system.libc import libc
 from pyminuteman.sources.file import BEING_WRITTEN, FileSource, read_again
 from pyminuteman.sources.writers import is_being_written
 from tests.sources.support import keys, reading, settled, write
@@ -42,14 +44,14 @@ async def test_nothing_reads_a_file_between_a_write_and_its_close(tmp_path: Path
             state = await anext(states)
             state = state if is_awaited(state) else await settled(states, is_awaited)
             path.chmod(0o600)
-            await read_again(source)
             write(tmp_path / "other.toml", THREE)
             state = await settled(states, lambda state: "198.18.0.3:80" in keys(state))
             assert keys(state) == ["198.18.0.1:80", "198.18.0.2:80", "198.18.0.3:80"]
             (tmp_path / "other.toml").unlink()
             state = await settled(states, lambda state: "198.18.0.3:80" not in keys(state))
             assert (keys(state), state.unknown) == (["198.18.0.1:80", "198.18.0.2:80"], set())
-        assert keys(await settled(states, lambda state: not state.problems)) == ["198.18.0.1:80"]
+        state = await settled(states, lambda state: not state.problems and not state.awaits_removals)
+        assert keys(state) == ["198.18.0.1:80"]
 
 
 @pytest.mark.trio
@@ -64,15 +66,15 @@ async def test_a_writer_is_found_behind_a_link_and_after_another_has_closed_the_
         with target.open("w") as writer:
             print(ONE, file=writer, flush=True)
             link.open("a").close()
-            await read_again(source)
             assert len((await settled(states, is_awaited)).vips) == 2
-        assert len((await settled(states, lambda state: not state.problems)).vips) == 1
+        assert len((await settled(states, lambda state: not state.problems and not state.awaits_removals)).vips) == 1
 
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("_either_way")
 async def test_a_writer_that_never_ends_delays_its_edit_only_for_a_while(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("pyminuteman.sources.file.WRITER_SECONDS", 1.0)
+    monkeypatch.setattr("pyminuteman.sources.file._OPEN_PATIENCE", 1)
     path = tmp_path / "web.toml"
     write(path, ONE + TWO)
 
@@ -86,8 +88,38 @@ async def test_a_writer_that_never_ends_delays_its_edit_only_for_a_while(tmp_pat
         with path.open("w") as writer:
             print(ONE, file=writer, flush=True)
             nursery.start_soon(go_on, writer)
+            assert len((await settled(states, lambda state: state.awaits_removals)).vips) == 2
             await settled(states, lambda state: len(state.vips) == 1)
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.trio
+@pytest.mark.usefixtures("_either_way")
+async def test_a_reload_reads_a_file_that_is_still_open(tmp_path: Path) -> None:
+    path = tmp_path / "web.toml"
+    write(path, ONE + TWO)
+    source = FileSource(tmp_path)
+    async with reading(source) as states:
+        await anext(states)
+        with path.open("w") as writer:
+            print(THREE, file=writer, flush=True)
+            assert await read_again(source)
+            state = await anext(states)
+            assert (keys(state), state.problems) == (["198.18.0.3:80"], ())
+
+
+@pytest.mark.trio
+@pytest.mark.usefixtures("_either_way")
+async def test_setting_only_a_files_time_delays_nothing(tmp_path: Path) -> None:
+    path = tmp_path / "web.toml"
+    write(path, ONE)
+    async with reading(FileSource(path)) as states:
+        await anext(states)
+        path.write_text(ONE + TWO)
+        omit = (1 << 30) - 2  # UTIME_OMIT. If both times are set, inotify reports no write.
+        assert libc().utimensat(0, bytes(path), (ctypes.c_long * 4)(0, omit, 1_000_000_000, 0), 0) == 0
+        state = await anext(states)
+        assert (len(state.vips), state.problems) == (2, ())
 
 
 @pytest.mark.trio

@@ -122,7 +122,7 @@ def apply_command(
     table.lacks_docker_proxy = lacks_docker_proxy
     saved = SavedAddresses(_SAVED_ADDRESSES)
     saved.load()
-    source_set = SourceSet(factories, table.set_unknown, saved, addresses)
+    source_set = SourceSet(factories, table.set_unknown, saved, addresses, is_watching=watch)
     if watch:
         from pyminuteman.cli.vips.watch import WatchCommand  # noqa: PLC0415 - imports the daemon's control loop
 

@@ -7,6 +7,7 @@ The rules hold for the VIPs of a source, and again for the backends of each VIP.
    part is still left.
 3. Later edits are judged by themselves, so an old mistake does not stop a removal.
 4. A stricter policy is no edit. Nothing is kept that the present policy refuses.
+5. A file that is written in place gives its additions first, and its removals later. Together they are one edit.
 
 The refused and the kept parts of an edit are stamped with its number. Each stamp is an entry ``edit/ID`` in the store, beside
 the claims, so the rules hold across a restart. Other nodes do not read the stamps: to them a kept part is an ordinary claim.
@@ -57,6 +58,8 @@ class Edits:
         self._without_check = {claim.vip.key: claim for claim in claims if claim.check_kind is not None}
         """Claims from before the restart whose checks cannot be run, because the store does not have their secrets."""
         self._stamps: dict[str, _Stamps] = {}
+        self._added: dict[str, set[str]] = {}
+        """The parts of each scope that an edit has added whose removals are still to come."""
         for entry in entries:
             with suppress(ValueError, TypeError):  # of a later release
                 owner, scope, part, edit = json.loads(entry)
@@ -73,7 +76,12 @@ class Edits:
         return entries
 
     def follow(
-        self, listed: Sequence[VIP], unread: Collection[VIPKey], is_refused: Callable[[VIP], bool]
+        self,
+        listed: Sequence[VIP],
+        unread: Collection[VIPKey],
+        is_refused: Callable[[VIP], bool],
+        *,
+        awaits_removals: bool = False,
     ) -> Pieces[tuple[Sequence[VIP], list[Claim]]]:
         """Return the VIPs to describe, and the claims from before the restart to publish as they are.
 
@@ -81,8 +89,9 @@ class Edits:
             listed: The source's VIPs.
             unread: Those whose claims the caller keeps, because their descriptions are invalid.
             is_refused: Whether the policy refuses a VIP, or all its backends.
+            awaits_removals: Whether the present edit goes on in the next call.
         """
-        if listed is self._listed and not self._stamps:
+        if listed is self._listed and not self._stamps and not self._added:
             return listed, []
         before, stamped = self._served, self._stamps
         self._stamps, self.kept = {}, []
@@ -109,8 +118,24 @@ class Edits:
         for key in (*unread, *(vip.key for vip, _ in kept)):  # their backends cannot have been edited
             if str(key) in stamped:
                 self._stamps[str(key)] = stamped[str(key)]
+        self._added = (yield from self._added_so_far(before, listed)) if awaits_removals and before else {}
         self._listed, self._served = listed, now
         return vips, claims
+
+    def _added_so_far(self, before: Mapping[VIPKey, VIP], listed: Iterable[VIP]) -> Pieces[dict[str, set[str]]]:
+        """Apply rule 5."""
+        added: dict[str, set[str]] = {}
+        for vip in listed:
+            yield
+            scope, old = str(vip.key), before.get(vip.key)
+            if old is None or scope in self._added.get(_VIPS, ()):
+                added.setdefault(_VIPS, set()).add(scope)
+            if old is None:
+                continue
+            if old is not vip or scope in self._added:
+                older = {_name(backend, old) for backend in old.backends}.difference(self._added.get(scope, ()))
+                added[scope] = {_name(backend, vip) for backend in vip.backends} - older
+        return added
 
     def _with_kept_backends(
         self, old: VIP, new: VIP, stamped: Mapping[str, _Stamps], is_refused: Callable[[VIP], bool]
@@ -140,7 +165,8 @@ class Edits:
         gone = [name for name in before if name not in now]
         if not gone:
             return []
-        suspects = [name for name in now if name in stamps or name not in before]
+        added = self._added.get(scope, ())
+        suspects = [name for name in now if name in stamps or name in added or name not in before]
         refused = yield from _refused(suspects, now, refuses)
         if not refused:
             return []

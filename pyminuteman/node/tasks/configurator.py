@@ -24,7 +24,7 @@ from pyminuteman.membership.security.key_file import KeyEntry, load_key_entries,
 from pyminuteman.node.parts import composition as make
 from pyminuteman.node.tasks import operator_sources
 from pyminuteman.sources.base import Source
-from pyminuteman.sources.file import BEING_WRITTEN, FileSource, paths_being_written, read_again
+from pyminuteman.sources.file import FileSource, declare_complete, read_again
 from pyminuteman.sources.host_names import saved_addresses
 from pyminuteman.sources.host_names.this_host import introduce
 from pyminuteman.vips.policy import Policy
@@ -103,8 +103,6 @@ class Configurator:
                 lines[name] = "its files have changed"
             else:
                 del lines[name]
-            if waiting := paths_being_written(reader):
-                lines[name] = f"{waiting[0]}: {BEING_WRITTEN}"
 
         staying = {source.name for source in prepared.config.sources} - prepared.readers.keys()
         with trio.move_on_after(_READ_SECONDS):
@@ -144,6 +142,9 @@ class Configurator:
         self._removed = tuple(source for source in self.config.sources if source.name not in names)
         self.config = prepared.config
         self._update_policy()
+        for reader in prepared.readers.values():
+            if isinstance(reader, FileSource):
+                declare_complete(reader)
         self._set_sources(prepared.readers)
         for reconciler in self._runner.reconcilers.values():
             reconciler.set_options(self.config.ipvs)
@@ -243,6 +244,7 @@ class Configurator:
             introduce(reader, partial(make.member_addresses, runner.membership), self.config.node.name)
             if isinstance(reader, FileSource):  # also one that a program has made itself
                 reader.name_context.saved = self.saved_addresses
+                reader.doubts_new_writes = True
 
         def make_runner(name: str, source: Source) -> SourceRunner:
             return SourceRunner(name, source, events=runner.events, changed=runner.publish)

@@ -98,6 +98,19 @@ def test_a_mistyped_vip_stays_until_the_mistake_is_corrected(host: Host) -> None
     assert (host.edits.kept, host.edits.entries()) == ([], {})
 
 
+@pytest.mark.parametrize(
+    ("mistyped", "meanwhile"),
+    [([TYPO, API], [TYPO, WEB, API]), ([vip("198.18.0.1", LOOPBACK), API], [vip("198.18.0.1", ONE, LOOPBACK), API])],
+)
+def test_additions_and_the_removals_that_have_waited_are_one_edit(mistyped: list[VIP], meanwhile: list[VIP]) -> None:
+    host = Host(restarts=False)
+    host.save(WEB, API)
+    host.read(replace(SourceState.of(meanwhile), awaits_removals=True))
+    host.save(*mistyped)
+    assert len(host.edits.kept) == 1
+    assert host.save(API) == served(API)
+
+
 def test_deleting_the_mistake_removes_the_vip(host: Host) -> None:
     host.save(TYPO, API)
     assert host.save(API) == served(API)
