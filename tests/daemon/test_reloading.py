@@ -14,6 +14,7 @@ import trio
 
 from pyminuteman.config.load import load_config
 from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.claims.entries import WRITTEN
 from pyminuteman.controller.node_api import Reloaded
 from pyminuteman.controller.status.reader import default_checks, vip_verdicts
 from pyminuteman.daemon.reloading import Reloader
@@ -128,6 +129,7 @@ async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
         await until_async(lambda: list(one.weights().values()) == [1, 1, 1])
         await one.looked()
         await until_async(lambda: one.publishes("11.0.0.1") and one.publishes("11.0.0.2"))
+        await until_async(lambda: dict(one.node.store.own()).get(WRITTEN) == b"files\nmore")  # the new files are quiet
         operations, said = one.kernel.operations, dict(one.node.store.own())
         runners, version = list(one.node.runners), one.node.membership.me
         for _ in range(30):

@@ -316,7 +316,8 @@ async def _set(store: Store, kind: str, target: OverrideTarget, override: Overri
         await store.update(key, Assign(value))
         return
     vip, called = target
-    outdated, left = [], []
+    outdated = []
+    narrowed: dict[SharedKey, bytes] = {}
     for other_vip, other in _times(store, kind, target):
         if other_vip != vip or not isinstance(other, BoundKey):
             continue
@@ -324,8 +325,8 @@ async def _set(store: Store, kind: str, target: OverrideTarget, override: Overri
         has_its_port = as_given(called) in other.fixed_ports
         is_outdated = has_its_port or other.containers <= containers_of(called)
         if other.fixed_ports and not has_its_port:
-            if other.containers and is_outdated:
-                left.append(other)
+            if other.containers and is_outdated:  # its container has moved, and its port may have another one by now
+                narrowed[other_key] = _for_target(store.read(other_key), (vip, replace(other, containers=frozenset())))
         elif other_key == key and not is_outdated:
             aside = _key(kind, (vip, replace(other, is_set_aside=True)))
             await _copy(store, key, aside)  # first, so that its container is never without it
@@ -334,16 +335,15 @@ async def _set(store: Store, kind: str, target: OverrideTarget, override: Overri
     await store.update(key, Assign(value))
     for earlier in outdated:  # a container has one drain and one weight, at whichever of its addresses they were given
         await store.update(_key(kind, earlier), Assign(_packed(earlier, override, None, undone=True)))
-    for port in left:  # its container has moved and has the new override now, but the port may have another container
-        await _keep_only_ports(store, _key(kind, (vip, port)), (vip, replace(port, containers=frozenset())))
+    for other_key, of_ports in narrowed.items():
+        await store.update(other_key, Assign(of_ports))
 
 
-async def _keep_only_ports(store: Store, key: SharedKey, target: BackendTarget) -> None:
-    value = store.read(key)
-    if value is None or _is_undone(value):
-        return  # it was ended during the writes before
+def _for_target(value: SharedValue | None, target: BackendTarget) -> bytes:
+    """A stored override with another target."""
+    assert value is not None, "it has just been decoded"
     record = _read(value)
-    await store.update(key, Assign(_packed(target, replace(record.override, by=record.override.author), record.weight)))
+    return _packed(target, replace(record.override, by=record.override.author), record.weight, undone=record.undone)
 
 
 async def _copy(store: Store, source: SharedKey, destination: SharedKey) -> None:

@@ -254,6 +254,9 @@ async def test_the_weight_of_a_fixed_port_waits_until_the_next_container_is_read
         await site.order("set_weight", 3, 8)
         await site.order("clear_weight", 1)
         assert site.weights() == {1: 1, 3: 8}
+        await site.run(fixed("v1", 4), fixed("v2", 3), fixed("green", 2))
+        await site.order("set_weight", 3, 2)
+        assert site.weights() == {2: 1, 3: 2, 4: 1}, "a later weight of a fixed port replaces the earlier one"
 
 
 @on_virtual_clock
