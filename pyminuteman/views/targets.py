@@ -88,9 +88,7 @@ def find_backend(text: str, vip_text: str, observation: Observation) -> BackendT
     vip = find_vip(vip_text, observation) if vip_text else None
     if places := places_of(observation, (vip, backend)):
         bound = bind(backend, (found for _, found in places))
-        if any(found.has_fixed_port for _, found in places):
-            bound = with_fixed_ports(bound, (found for _, found in places_of(observation, (vip, bound))))
-        return vip, bound
+        return vip, with_fixed_ports(bound, (found for _, found in places_of(observation, (vip, bound))))
     # An override can be removed even after its backend has gone, or its container has moved.
     times = {target: mark.at for target, (_, mark) in observation.weights.items()}
     times |= {target: mark.at for target, mark in observation.backend_drains.items()}
