@@ -7,7 +7,7 @@
 3. Files are merged in name order, so the same files always give the same state. Of duplicate VIPs the first wins.
 4. Deleting a file removes its VIPs. A directory that vanishes, or is replaced by an empty one, removes nothing.
 5. A file that is written in place may get more from another command. So what it has lost stays until it has been quiet for two
-   seconds, or for a minute if it is still open: see :mod:`pyminuteman.sources.waiting_removals`.
+   seconds: see :mod:`pyminuteman.sources.waiting_removals`.
 6. A reload says that all files are complete. It waits neither for their writers nor for quiet.
 
 Reading and parsing happen in a thread: 10,000 VIPs with five backends each take three seconds as TOML, half of it as JSON.
@@ -18,14 +18,14 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import blake2b
 from operator import eq
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
@@ -35,11 +35,22 @@ from pyminuteman.parsing.fields import Invalid
 from pyminuteman.parsing.text import decode, key_in_text, key_with_line, lines_of, parse
 from pyminuteman.sources.base import LatestState, SourceError, SourceProblem, SourceState, SourceStatus, feeding
 from pyminuteman.sources.document import VIPS_MAX, keep_last_good, read_document
+from pyminuteman.sources.file_contents import (
+    WRITER_POLL_SECONDS,
+    Content,
+    Occasion,
+    Origin,
+    after_quiet,
+    closed,
+    has_only_new_time,
+    host_names_of,
+    looks_replaced,
+    merged_state,
+)
 from pyminuteman.sources.host_names.backend_names import NamesOfVIP
 from pyminuteman.sources.host_names.file_names import FileNames, NameContext
 from pyminuteman.sources.inotify import Changes, DirectoryWatch
 from pyminuteman.sources.options import SourceSpec
-from pyminuteman.sources.waiting_removals import Listing, with_lost_parts
 from pyminuteman.sources.writers import WRITER_SECONDS, is_being_written
 from pyminuteman.vips.check_files import require_files
 from pyminuteman.vips.health_check import HealthCheck
@@ -52,18 +63,6 @@ FILES_MAX: Final = 4096
 """Limit on the matching files in a directory."""
 IGNORED: Final = "this file is ignored:"
 """The problem of a file that is no VIP file begins with this."""
-BEING_WRITTEN: Final = (
-    "a program has this file open for writing, so its new content counts when that closes it, or after a minute"
-)
-NOT_QUIET: Final = "this file is still being written, so what it no longer lists stays for now; 'minuteman reload' removes that"
-_QUIET_SECONDS: Final = 2.0
-"""A script that builds a file with several commands hardly ever pauses for longer."""
-_NOT_QUIET_SECONDS: Final = 5.0
-"""The status names a file whose removal has waited for this long."""
-_OPEN_PATIENCE: Final = 5
-"""A removal waits for quiet for at most a minute. It waits this many times longer for a writer that has the file open."""
-_WRITER_POLL_SECONDS: Final = 1.0
-"""How often an open file is looked at. The status names it only after that time, because most writers are quicker."""
 _SETTLE_SECONDS: Final = 0.25
 """A file with no close event is read once it has been unchanged for this long."""
 _VANISH_SECONDS: Final = 1.0
@@ -147,91 +146,9 @@ def read_text_as(kind: str, text: str, path: Path) -> FileReading:
     )
 
 
-class _Origin(NamedTuple):
-    """Which file was last read under a name, and how it had got there."""
-
-    real_path: str = ""
-    inode: tuple[int, ...] = ()
-    size: int = -1
-    modified_ns: int = 0
-    written_at: float | None = None
-    """When it was last written in place, by trio's clock. None if it was moved into place."""
-    was_open: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class _Content:
-    """The current content of one file, or its last valid one."""
-
-    stamp: tuple[int, ...] = ()
-    """The stat fingerprint; empty to force a read at the next scan."""
-    digest: bytes = b""
-    vips: tuple[VIP, ...] = ()
-    problems: tuple[SourceProblem, ...] = ()
-    wrong: frozenset[VIPKey | None] = frozenset()
-    error: str = ""
-    """The error in the file's current text, if any."""
-    ever_good: bool = False
-    missing_since: float | None = None
-    named: Mapping[VIPKey, NamesOfVIP] = field(default_factory=dict)
-    warnings: tuple[SourceProblem, ...] = ()
-    open_since: float | None = None
-    """When a writer that has not closed the file began its change."""
-    is_awaited: bool = False
-    """Whether the status names that writer."""
-    is_unfinished: bool = False
-    """Whether ``vips`` were read while that writer was at work."""
-    origin: _Origin = field(default_factory=_Origin)
-    waiting: Listing | None = None
-    """``vips`` and ``named`` together with what the file has lost, while rule 5 keeps any of that."""
-    is_restless: bool = False
-    """Whether the status names that wait."""
-    doubted_since: float | None = None
-    """Set if rule 5 applies to the first reading. Only the source's reader knows what the file had before."""
-
-    @property
-    def listing(self) -> Listing:
-        """What is in effect."""
-        return self.waiting or Listing(self.vips, self.named)
-
-    @property
-    def awaits_quiet(self) -> bool:
-        if self.waiting is not None:
-            return True
-        return self.doubted_since is not None and not self.error
-
-    @property
-    def unknown(self) -> frozenset[VIPKey | None]:
-        """The VIPs to leave alone. An unreadable or half-written file may describe any VIP."""
-        if self.is_unfinished or self.doubted_since is not None:
-            return frozenset({None})
-        return self.wrong if self.ever_good and not self.error else frozenset({None})
-
-    @property
-    def complaint(self) -> str:
-        if not self.error:
-            return ""
-        if self.ever_good:
-            return f"{self.error}; until it is corrected its last valid content is used, and no VIP is removed"
-        return f"{self.error}; this file is ignored until it is fixed, and no VIP is removed"
-
-
-@dataclass(frozen=True, slots=True)
-class _Occasion:
-    """What a scan knows before it looks at the files. ``is_start`` says that the source has given no state yet."""
-
-    changes: Changes
-    being_written: Container[str]
-    now: float
-    wall: float
-    is_start: bool
-    is_reload: bool = False
-    is_polling: bool = False
-
-
 @dataclass(frozen=True, slots=True)
 class _Scan:
-    contents: Mapping[str, _Content]
+    contents: Mapping[str, Content]
     again_seconds: float
     """Delay until the next scan, unless an event comes first."""
     unsettled: bool = False
@@ -304,7 +221,7 @@ class FileSource:
         self._kind = kind
         self._interpret = interpret or partial(read_text_as, kind)
         self._suffixes = frozenset(suffixes)
-        self._contents: Mapping[str, _Content] = {}  # survives reopening the source
+        self._contents: Mapping[str, Content] = {}  # survives reopening the source
         self._last_directory: tuple[int, ...] = ()
         self._requests = _Requests()
         self.name_context = NameContext(str(self.path))
@@ -343,7 +260,7 @@ class FileSource:
                         watch.renew()
                         wall = time.time()  # noqa: TID251 - compared with times of files
                         now = trio.current_time()
-                        occasion = _Occasion(
+                        occasion = Occasion(
                             changes, set(watch.being_written), now, wall, not published, is_reload, bool(watch.unwatched)
                         )
                         scan = partial(self._scan, directory, self._contents, occasion)
@@ -389,12 +306,12 @@ class FileSource:
         if not published and scan.unsettled:
             return False  # the file will settle shortly
         if scan.state is not None:
-            names.take(scan.state, _named(scan.contents))
+            names.take(scan.state, host_names_of(scan.contents))
         return True
 
     # The methods below run in a thread and must not modify the source.
 
-    def _scan(self, directory: Path, previous: Mapping[str, _Content], occasion: _Occasion) -> _Scan:
+    def _scan(self, directory: Path, previous: Mapping[str, Content], occasion: Occasion) -> _Scan:
         unsettled, files_read, now, wall = False, 0, occasion.now, occasion.wall
         is_partial = False
         names, odd, is_young = self._names(directory, wall)
@@ -414,7 +331,7 @@ class FileSource:
                     current = self._changed(path, status, old, occasion)
                     files_read += current.open_since is None
                 if current is not old or current.awaits_quiet or current.open_since is not None:
-                    current, seconds = _after_quiet(path, old, current, occasion)
+                    current, seconds = after_quiet(old, current, occasion)
                     next_scan = min(next_scan, seconds)
             except _UnsettledError:
                 current, next_scan = replace(old, stamp=()), min(next_scan, _SETTLE_SECONDS)
@@ -423,7 +340,7 @@ class FileSource:
             except OSError as error:
                 if isinstance(error, FileNotFoundError) and not Path(path).is_symlink():
                     continue  # deleted since it was listed
-                current = replace(_closed(old), stamp=(), digest=b"", problems=(), error=f"cannot be read: {error.strerror}")
+                current = replace(closed(old), stamp=(), digest=b"", problems=(), error=f"cannot be read: {error.strerror}")
             contents[path] = current if current.missing_since is None else replace(current, missing_since=None)
         for key in previous.keys() - contents.keys():
             since = previous[key].missing_since
@@ -435,12 +352,12 @@ class FileSource:
             raise SourceError(f"{self.path}: there are {count} VIPs; the limit is {VIPS_MAX}")
         ordered = dict(sorted(contents.items()))
         same = not occasion.is_start and list(map(id, ordered.values())) == list(map(id, previous.values()))
-        return _Scan(ordered, next_scan, unsettled, files_read, None if same else _merge(ordered), identity, is_partial)
+        return _Scan(ordered, next_scan, unsettled, files_read, None if same else merged_state(ordered), identity, is_partial)
 
-    def _unread(self, occasion: _Occasion) -> _Content:
-        return _Content(doubted_since=occasion.now if occasion.is_start and self.doubts_new_writes else None)
+    def _unread(self, occasion: Occasion) -> Content:
+        return Content(doubted_since=occasion.now if occasion.is_start and self.doubts_new_writes else None)
 
-    def _changed(self, path: str, status: os.stat_result, old: _Content, occasion: _Occasion) -> _Content:
+    def _changed(self, path: str, status: os.stat_result, old: Content, occasion: Occasion) -> Content:
         """The content of a file that may have changed, by rule 1."""
         name, age = path.rpartition("/")[2], occasion.wall - status.st_ctime
         since = occasion.now - max(0.0, age) if old.open_since is None else old.open_since
@@ -448,9 +365,9 @@ class FileSource:
         is_overdue = occasion.now >= since + WRITER_SECONDS
         if occasion.is_reload or is_overdue or _stamp(status) == old.stamp:
             return self._read_edit(path, status, old, occasion)
-        has_only_new_time = _has_only_new_time(name, status, old, occasion.changes)
-        if not is_being_written(path, was_seen_writing=name in occasion.being_written and not has_only_new_time):
-            is_complete = name in occasion.changes.whole or has_only_new_time
+        is_only_new_time = has_only_new_time(name, status, old, occasion.changes)
+        if not is_being_written(path, was_seen_writing=name in occasion.being_written and not is_only_new_time):
+            is_complete = name in occasion.changes.whole or is_only_new_time
             if abs(age) < _SETTLE_SECONDS and not is_complete:
                 raise _UnsettledError
             return self._read_edit(path, status, old, occasion)
@@ -460,29 +377,27 @@ class FileSource:
             if not content.error and (self._kind or name.rpartition(".")[2]) == "json":
                 return content  # JSON that was cut off is invalid
             return replace(content, stamp=(), open_since=since, is_awaited=True, is_unfinished=True)
-        is_awaited = old.is_awaited or waited >= _WRITER_POLL_SECONDS
+        is_awaited = old.is_awaited or waited >= WRITER_POLL_SECONDS
         if old.open_since is not None and old.is_awaited == is_awaited:
             return old  # the same object, so that the files are not merged again
         return replace(old, stamp=(), open_since=since, is_awaited=is_awaited)
 
-    def _read_edit(self, path: str, status: os.stat_result, old: _Content, occasion: _Occasion) -> _Content:
+    def _read_edit(self, path: str, status: os.stat_result, old: Content, occasion: Occasion) -> Content:
         """Read a file, and note whether rule 5 applies to it."""
-        content = self._read(Path(path), _closed(old), status)
-        origin = _Origin(os.path.realpath(path), (status.st_dev, status.st_ino), status.st_size, status.st_mtime_ns)
+        content = self._read(Path(path), closed(old), status)
+        origin = Origin(os.path.realpath(path), (status.st_dev, status.st_ino), status.st_size, status.st_mtime_ns)
         changes, file = occasion.changes, Path(path)
         is_same = origin.inode == old.origin.inode and content.digest == old.digest
         is_time_set = bool(content.digest) and status.st_mtime_ns != status.st_ctime_ns
         if occasion.is_reload or file.name in changes.moved:
             written_at = None
         elif is_same and (origin.modified_ns == old.origin.modified_ns or is_time_set):  # nothing was written
-            origin = origin._replace(was_open=old.origin.was_open)
             written_at = old.origin.written_at
         elif file.name in changes.written:
             written_at = occasion.now
-        elif file.parent.name in changes.moved or _looks_replaced(old.origin, origin, status, occasion):
+        elif file.parent.name in changes.moved or looks_replaced(old.origin, origin, status, occasion):
             written_at = None
         else:
-            origin = origin._replace(was_open=old.open_since is not None)
             written_at = occasion.now - max(0.0, occasion.wall - status.st_ctime)
         origin = origin._replace(written_at=written_at)
         return replace(content, origin=origin, waiting=old.waiting, doubted_since=old.doubted_since)
@@ -533,11 +448,11 @@ class FileSource:
             return False
         return os.path.splitext(name)[1].lower() in self._suffixes  # noqa: PTH122 - a Path takes five times as long
 
-    def _ignored(self, path: str) -> _Content:
+    def _ignored(self, path: str) -> Content:
         reason = f"{IGNORED} file names in this directory must end in {' or '.join(sorted(self._suffixes))}"
-        return _Content(problems=(SourceProblem(path, reason, kind="ignored"),), ever_good=True)
+        return Content(problems=(SourceProblem(path, reason, kind="ignored"),), ever_good=True)
 
-    def _read(self, path: Path, old: _Content, status: os.stat_result) -> _Content:
+    def _read(self, path: Path, old: Content, status: os.stat_result) -> Content:
         stamp: tuple[int, ...] = ()
         digest = b""
         try:
@@ -562,70 +477,13 @@ class FileSource:
         kept = {vip.key for vip in vips}.difference(vip.key for vip in reading.vips)
         old_named = old.listing.named
         named = {key: old_named[key] for key in kept & old_named.keys()} | dict(reading.named)
-        return _Content(
+        return Content(
             stamp, digest, vips, reading.problems, reading.wrong, ever_good=True, named=named, warnings=reading.warnings
         )
 
 
 class _UnsettledError(Exception):
     """The file is being written."""
-
-
-def _closed(content: _Content) -> _Content:
-    return replace(content, open_since=None, is_awaited=False, is_unfinished=False)
-
-
-def _has_only_new_time(name: str, status: os.stat_result, old: _Content, changes: Changes) -> bool:
-    """Whether the time of modification was set after a file's close. inotify reports that as a write (fsnotify_change)."""
-    if status.st_mtime_ns == status.st_ctime_ns:
-        return False  # a write sets both times
-    if old.open_since is not None and name not in changes.written:
-        return False
-    return name in changes.written or name in changes.moved or status.st_size == old.origin.size
-
-
-def _looks_replaced(old: _Origin, new: _Origin, status: os.stat_result, occasion: _Occasion) -> bool:
-    """Whether a file was moved into place, or a link was switched to it, if no event tells."""
-    if old.real_path not in {"", new.real_path}:
-        return True
-    if new.inode == old.inode:
-        return False
-    # A file that was deleted and created again has a new inode too. But a write leaves its two times equal.
-    if status.st_mtime_ns != status.st_ctime_ns:
-        return True
-    if not occasion.is_polling or not old.inode:
-        return False
-    # So does a rename in the same tick of the clock as the write. That changes the directory too, and a later write does not.
-    return status.st_ctime_ns <= Path(new.real_path).parent.stat().st_mtime_ns
-
-
-def _after_quiet(path: str, old: _Content, content: _Content, occasion: _Occasion) -> tuple[_Content, float]:
-    """Apply rule 5. Return the content, which is the same object if nothing has changed, and when to look again."""
-    if content.open_since is not None:  # rule 1
-        return content, min(_WRITER_POLL_SECONDS, max(0.0, content.open_since + WRITER_SECONDS - occasion.now))
-    if content.error:  # rule 2
-        return content, _RESCAN_SECONDS
-    now, written_at = occasion.now, content.origin.written_at
-    was_seen_writing = path.rpartition("/")[2] in occasion.being_written
-    is_open = content.origin.was_open and is_being_written(path, was_seen_writing=was_seen_writing)
-    quiet_seconds = WRITER_SECONDS if is_open else _QUIET_SECONDS
-    if written_at is None or not written_at <= now < written_at + quiet_seconds:
-        return replace(content, waiting=None, is_restless=False, doubted_since=None), _RESCAN_SECONDS
-    longest_seconds = WRITER_SECONDS * (_OPEN_PATIENCE if is_open else 1)
-    listing = with_lost_parts(old.listing, Listing(content.vips, content.named), now, longest_seconds)
-    doubted_since = content.doubted_since
-    if doubted_since is not None and now - doubted_since >= longest_seconds:
-        doubted_since = None
-    oldest = min(listing.missing_since.values(), default=now if doubted_since is None else doubted_since)
-    updated = replace(
-        content,
-        waiting=listing if listing.missing_since else None,
-        is_restless=now - oldest >= _NOT_QUIET_SECONDS,
-        doubted_since=doubted_since,
-    )
-    if not updated.awaits_quiet:
-        return updated, _RESCAN_SECONDS
-    return content if updated == content else updated, min(written_at + quiet_seconds - now, _WRITER_POLL_SECONDS)
 
 
 def _is_odd(entry: os.DirEntry[str]) -> bool:
@@ -655,50 +513,6 @@ def _read_bytes(path: Path) -> tuple[tuple[int, ...], bytes]:
         if len(raw) != status.st_size or _stamp(os.fstat(descriptor)) != _stamp(status):
             raise _UnsettledError
     return _stamp(status), raw
-
-
-def _merge(contents: Mapping[str, _Content]) -> SourceState:
-    problems: list[SourceProblem] = []
-    unknown: set[VIPKey | None] = set()
-    for path, content in contents.items():
-        if content.error:
-            problems.append(SourceProblem(path, content.complaint))
-        if content.is_awaited:
-            problems.append(SourceProblem(path, BEING_WRITTEN, kind="ignored"))
-        elif content.is_restless and not content.error:
-            problems.append(SourceProblem(path, NOT_QUIET, kind="ignored"))
-        problems += content.problems
-        unknown |= content.unknown
-    warnings = tuple(warning for content in contents.values() for warning in content.warnings)
-    unfinished = frozenset(vip.key for content in contents.values() if content.is_unfinished for vip in content.vips)
-    state = SourceState.of_places(_described(contents), problems, unknown)
-    awaits_removals = any(content.awaits_quiet for content in contents.values())
-    return replace(state, warnings=warnings, unfinished=unfinished, awaits_removals=awaits_removals)
-
-
-def _described(contents: Mapping[str, _Content]) -> Iterator[tuple[str, VIP]]:
-    """The VIPs in effect, each with its file. One whose removal waits is no duplicate if it has moved to another file."""
-    lost: dict[VIPKey, tuple[str, VIP]] = {}
-    for path, content in contents.items():
-        waiting = content.waiting
-        for vip in content.listing.vips:
-            if waiting is not None and waiting.has_lost(vip.key):
-                lost.setdefault(vip.key, (path, vip))
-            else:
-                yield path, vip
-    for content in contents.values() if lost else ():
-        for vip in content.vips:
-            lost.pop(vip.key, None)
-    yield from lost.values()
-
-
-def _named(contents: Mapping[str, _Content]) -> dict[VIPKey, NamesOfVIP]:
-    """The host names of each VIP, from the first file that has that VIP."""
-    named = {path: content.listing.named for path, content in contents.items()}
-    if not any(named.values()):
-        return {}
-    first = {vip.key: named[path] for path, vip in reversed(list(_described(contents)))}
-    return {key: of_file[key] for key, of_file in first.items() if key in of_file}
 
 
 def paths_read(source: FileSource) -> list[str]:

@@ -415,12 +415,12 @@ async def test_file_size_file_count_and_vip_count_are_limited(tmp_path: Path, mo
 
 
 @pytest.fixture
-def at_first() -> module._Occasion:
-    return module._Occasion(Changes(everything=True, names=set(), whole=set()), (), 0.0, time.time(), is_start=True)  # noqa: TID251
+def at_first() -> module.Occasion:
+    return module.Occasion(Changes(everything=True, names=set(), whole=set()), (), 0.0, time.time(), is_start=True)  # noqa: TID251
 
 
 def test_a_file_that_goes_after_it_was_listed_is_not_there(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module._Occasion
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module.Occasion
 ) -> None:
     monkeypatch.setattr(FileSource, "_names", lambda *_: (["gone.toml"], [], False))
     look = FileSource(tmp_path)._scan(tmp_path, {}, at_first)
@@ -428,7 +428,7 @@ def test_a_file_that_goes_after_it_was_listed_is_not_there(
 
 
 def test_a_directory_that_may_not_be_listed_says_so(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module._Occasion
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module.Occasion
 ) -> None:
     def refuse(_path: Path) -> None:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
@@ -440,7 +440,7 @@ def test_a_directory_that_may_not_be_listed_says_so(
 
 
 def test_a_file_that_changes_while_it_is_read_is_read_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module._Occasion
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: module.Occasion
 ) -> None:
     path = tmp_path / "a.toml"
     path.write_text(toml("11.0.0.1"))

@@ -11,7 +11,8 @@ import pytest
 import trio
 
 from pyminuteman.sources import file, inotify
-from pyminuteman.sources.file import NOT_QUIET, FileSource, read_again, read_text_as
+from pyminuteman.sources.file import FileSource, read_again, read_text_as
+from pyminuteman.sources.file_contents import NOT_QUIET
 from pyminuteman.sources.waiting_removals import Listing, with_lost_parts
 from tests.sources.unix_server import collecting
 from tests.support.virtual_time import on_virtual_clock
@@ -128,12 +129,13 @@ async def test_a_file_that_is_never_quiet_loses_after_a_minute_only_what_it_neve
 
 
 @on_virtual_clock
-async def test_a_writer_that_needs_minutes_adds_and_removes_nothing(path):
+async def test_a_writer_that_goes_on_after_its_minute_adds_and_removes_nothing(path):
     async with watching(FileSource(path)) as states:
         with path.open("w") as writer:
-            for number in 3, 4, 5, 6, 7, 8:
-                print(vip(number, 1), file=writer, flush=True)
-                await trio.sleep(25)
+            writer.write(vip(3, 1))
+            for _ in range(60):
+                print("# still at work", file=writer, flush=True)
+                await trio.sleep(1.5)
             assert 3 in shown(states[-1])
             writer.write(TEXT)
         await trio.sleep(5)

@@ -11,7 +11,8 @@ import pytest
 import trio
 
 from pyminuteman._system.libc import libc
-from pyminuteman.sources.file import BEING_WRITTEN, FileSource, read_again
+from pyminuteman.sources.file import FileSource, read_again
+from pyminuteman.sources.file_contents import BEING_WRITTEN
 from pyminuteman.sources.writers import is_being_written
 from tests.sources.support import keys, reading, settled, write
 
@@ -74,7 +75,7 @@ async def test_a_writer_is_found_behind_a_link_and_after_another_has_closed_the_
 @pytest.mark.usefixtures("_either_way")
 async def test_a_writer_that_never_ends_delays_its_edit_only_for_a_while(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("pyminuteman.sources.file.WRITER_SECONDS", 1.0)
-    monkeypatch.setattr("pyminuteman.sources.file._OPEN_PATIENCE", 1)
+    monkeypatch.setattr("pyminuteman.sources.file_contents.WRITER_SECONDS", 1.0)
     path = tmp_path / "web.toml"
     write(path, ONE + TWO)
 
