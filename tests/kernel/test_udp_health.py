@@ -5,12 +5,15 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
+import time
 from collections.abc import Iterator
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from pyminuteman.addresses import format_endpoint
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, SECOND, SIZE, VIPS, BalancedHost
 from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.patience import PATIENT_DAEMONS
@@ -114,3 +117,22 @@ def test_ops_spreads_the_datagrams_of_one_socket_with_schedulers_that_count_conn
             until(spreads, "both collectors get messages", 120)
             assert max(counts) <= 2 * min(counts), counts
         assert [row["checked"] for row in backends(host, port)] == [False, False]
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_the_only_machine_that_is_switched_on_gets_all_flows(host: BalancedHost, version: int) -> None:
+    address = ip_address(host.address(FIRST, version))
+    listed = ", ".join(f'"{format_endpoint(str(address + offset), PORT)}"' for offset in (0, 101, 102, 103, 104))
+    host.cluster.say(HOST, f'[[vip]]\nlisten = "udp://{format_endpoint(VIPS[version], PORT)}"\nbackend = [{listed}]\n')
+    host.cluster.start([HOST])
+    until(host.cluster.socket(HOST).exists, "the daemon listens", 120)
+    with collector(host, FIRST, version, PORT) as first:
+
+        def all_arrive() -> bool:
+            for _ in range(10):
+                with host.socket(CONTAINER, version, socket.SOCK_DGRAM) as client:
+                    client.sendto(b"message", (VIPS[version], PORT))
+                time.sleep(0.02)
+            return received(first) >= 10
+
+        until(all_arrive, "ten new flows in a row arrive", 120)

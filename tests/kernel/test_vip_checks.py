@@ -11,11 +11,13 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 
 import pytest
 
+from pyminuteman.controller.backends.checks.long_failures import LONG_SECONDS
 from tests.support.cluster.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
 from tests.support.waiting import PATIENCE_SECONDS, until
@@ -34,6 +36,7 @@ class Server:
 
     def __init__(self, cluster: DaemonCluster, node: int, name: str, kind: socket.SocketKind) -> None:
         self.name, self.is_well = name, True
+        self.failure, self.checks = 503, 0
         with cluster.namespaces.inside(node):
             self.socket = socket.socket(type=kind)
         self.socket.bind((cluster.address(node), 0))
@@ -56,7 +59,9 @@ class Server:
 
     def _answer(self, connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError):  # a check may reset its connection
-            status = 503 if b"/health" in connection.recv(4096) and not self.is_well else 200
+            is_check = b"/health" in connection.recv(4096)
+            status = self.failure if is_check and not self.is_well else 200
+            self.checks += is_check
             connection.sendall(f"HTTP/1.0 {status} -\r\n\r\n{self.name}".encode())
 
 
@@ -250,3 +255,29 @@ def test_vips_check_fails_when_all_backends_do(site: Site, serve: Serve) -> None
     second.is_well = False
     site.expect(vip, "first second")  # it fails open, so the kernel's table looks healthy
     assert site.check(2, vip) == (1, f"{vip}: 0 working backends\n")
+
+
+def test_a_release_that_moves_its_health_page_gets_the_clients_of_the_last_one(site: Site, serve: Serve) -> None:
+    vip, old, new = "tcp://11.0.6.1:80", serve(1, "old"), serve(2, "new")
+    new.is_well, new.failure = False, 404
+    site.describe(vip, 'check = "http:/health"', old.row(), new.row())
+    site.expect(vip, "old")
+    time.sleep(LONG_SECONDS + 5)
+    site.describe(vip, 'check = "http:/health"', new.row())
+    site.expect(vip, "new")
+
+
+def test_a_plain_check_goes_on_while_the_daemon_that_defines_it_is_away(site: Site, serve: Serve) -> None:
+    vip, active, standby = "tcp://11.0.7.1:80", serve(1, "active"), serve(2, "standby")
+    standby.is_well = False
+    site.describe(vip, 'check = "http:/health"', active.row(), standby.row())
+    site.expect(vip, "active")
+    site.cluster.signal(0, signal.SIGTERM)
+    site.cluster.wait_ended(0)
+    checks = active.checks
+    until(lambda: active.checks > checks + 2, "a stand-in has seen the active server pass")
+    active.is_well, standby.is_well = False, True
+    for node in 1, 2:
+        until(lambda node=node: site.shares(node, vip).keys() == {"standby"}, f"n{node} reaches the standby")
+    site.cluster.start([0])
+    site.expect(vip, "standby")
