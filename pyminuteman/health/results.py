@@ -8,6 +8,7 @@ from typing import Final
 
 NOT_MADE: Final = "the check could not be made"
 """How the reason begins when the fault is this host's, not the backend's."""
+_ANSWERED: Final = re.compile(r"\S+: answered \d{3}")
 _WRONG_REQUEST: Final = re.compile(r"\S+: answered (?!429)[34]\d\d(?:$|;|, a redirect)")
 """A 3xx or a 4xx is about the request (RFC 9110, 15.4 and 15.5). But 429 is about the server's load (RFC 6585, 4)."""
 
@@ -40,6 +41,11 @@ class Obstacle(StrEnum):
 def is_answer(failure: Result | None, obstacle: Obstacle | None) -> bool:
     """Whether a failure has come from the backend's host."""
     return obstacle in {None, Obstacle.TURNED_AWAY} and failure in {Result.FAILED, Result.REFUSED}
+
+
+def has_http_status(reason: str) -> bool:
+    """Whether the reason of a failure shows that an HTTP check has reached its server."""
+    return _ANSWERED.match(reason) is not None
 
 
 def blames_the_check(reason: str) -> bool:

@@ -63,7 +63,7 @@ class DoubtfulMarks:
             listed = {backend.key for backend in self._table.vips[vip].backends} - self._table.held_backends(vip)
             turning_away = [(vip, key) for key in listed if blames_the_check(_failure(vip, key, decision))]
             self.turning_away.update(turning_away)
-            if len(turning_away) == len(listed):
+            if listed and len(turning_away) == len(listed):
                 self._wrong_since[vip] = before.get(vip, now)
         self.ended = {vip for vip, since in self._wrong_since.items() if now - since >= WRONG_SECONDS}
 

@@ -1,8 +1,8 @@
 """Finds the checks that no claimant makes, and says which nodes stand in for it. Pure.
 
 1. A backend's check is *vacant* while all nodes that list the backend are away, or while only a hold keeps the backend.
-2. If it is of a kind that nodes repeat, the backend's host stands in. Without a daemon there, the first nodes do. A node that
-   has a result goes on, because the next one may never see the check pass.
+2. If it is of a kind that nodes repeat, the backend's host stands in. The first other nodes do if it has no daemon, or if
+   the last check did not reach the server. A node that has a result goes on, because the next may never see the check pass.
 3. A stand-in's result goes before those of absent nodes. It counts from any member, but only while the check is vacant.
 4. A claimant that starts still publishes the results of its last run. So the stand-ins that have a result go on until it has
    had the time to decide.
@@ -12,8 +12,10 @@ from collections.abc import Container, Mapping
 from math import inf
 from typing import Final, NamedTuple
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.evidence.shared_results import NO_VERDICT, Nodes, Pair, Said, VIPVerdict
+from pyminuteman.health.results import has_http_status
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
@@ -103,16 +105,18 @@ class Vacancies:
             return False
         return last == NO_VERDICT or last.node == node  # otherwise a newer result has replaced this one
 
-    def is_my_turn(self, pair: Pair, vacancy: Vacancy, said: Said) -> bool:
-        """Whether this node stands in for a check that nodes repeat, given the stand-ins' results."""
+    def is_my_turn(self, pair: Pair, vacancy: Vacancy, said: Said, found: VIPVerdict) -> bool:
+        """Whether this node stands in for a check that nodes repeat, given the stand-ins' results and the verdict."""
         if self._me in said and self._comes_early(said):
             return True
         if vacancy.is_ending:
             return False
         host = self._table.backend(*pair).agent or pair[1].address
+        # A pass on its own host would bring a server back that a firewall hides from all others.
+        needs_other_host = found.verdict is Verdict.BAD and not has_http_status(found.reason)
         if host in self._table.own_addresses:
-            return True
-        return self._is_among_first and host not in self._live_hosts
+            return not needs_other_host or not self._nodes.live
+        return self._is_among_first and (needs_other_host or host not in self._live_hosts)
 
     def _comes_early(self, nodes: Mapping[NodeId, object]) -> bool:
         """Whether this node is among the first of itself and the live ones of these nodes."""

@@ -137,7 +137,8 @@ class VIPVerdicts:
         backends = self._table.vips[vip].backends if own and vip in self._table.vips else ()
         checked_here = {pair: own[pair] for backend in backends if (pair := (vip, backend.key)) in own}
         self._follow_objections(vip, checked_here, published, self._counting(vip, speakers, OBJECTION), now)
-        of_stand_ins = self._follow_vacancies(vip)
+        vacant = self._vacancies.of(vip)
+        of_stand_ins = self._of_stand_ins(vip, vacant)
         current: dict[Pair, VIPVerdict] = {}
         pending: list[Pair] = []
         copies: dict[str, bytes] = {}
@@ -158,24 +159,29 @@ class VIPVerdicts:
         self._pending.put(vip, dict.fromkeys(pending))
         self._delegated.put(vip, {pair: None for pair, said in published.items() if self._is_left_to_host(pair, said)})
         self._copies.put(vip, copies)
+        self._follow_vacancies(vip, vacant, of_stand_ins)
 
-    def _follow_vacancies(self, vip: VIPKey) -> dict[Pair, Said]:
-        """Note the VIP's vacant checks, and return the stand-ins' results that count."""
-        vacant = self._vacancies.of(vip)
+    def _of_stand_ins(self, vip: VIPKey, vacant: Mapping[Pair, Vacancy]) -> dict[Pair, Said]:
+        """Their results, as far as those count."""
         published = self._published.get(prefix_of(vip, STAND_IN), {}) if vacant else {}
         results: dict[Pair, Said] = {}
-        standing_in: dict[Pair, HealthCheck] = {}
         for pair, vacancy in vacant.items():
             last = self._current.items.get(pair, NO_VERDICT)
             if said := self._vacancies.counting(vacancy, published.get(pair[1], {}), last):
                 results[pair] = said
-            if vacancy.check is not None and self._vacancies.is_my_turn(pair, vacancy, said):
+        return results
+
+    def _follow_vacancies(self, vip: VIPKey, vacant: Mapping[Pair, Vacancy], results: Mapping[Pair, Said]) -> None:
+        standing_in: dict[Pair, HealthCheck] = {}
+        for pair, vacancy in vacant.items():
+            if vacancy.check is None:
+                continue
+            if self._vacancies.is_my_turn(pair, vacancy, results.get(pair, {}), self._current.items[pair]):
                 standing_in[pair] = vacancy.check
         self._held.put(vip, {pair: None for pair, vacancy in vacant.items() if vacancy.is_held})
         self._unchecked.put(vip, {pair: None for pair, vacancy in vacant.items() if vacancy == Vacancy()})
         self._stood_in.put(vip, dict.fromkeys(results))
         self._standing_in.put(vip, standing_in)
-        return results
 
     def _weigh(self, pair: Pair, said: Said, last: VIPVerdict) -> VIPVerdict | None:
         is_objected = pair in self._objecting.items or pair in self._objected_elsewhere.items

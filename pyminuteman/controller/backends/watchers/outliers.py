@@ -141,7 +141,7 @@ class Outliers:
             if key.protocol is Protocol.TCP:
                 named = _latest(len(usable) // 2, self._by_samples(servers, peers, now))
             else:
-                named = self._by_refusals(servers, peers, now)
+                named = self._by_refusals(servers, peers, len(usable), now)
             for server, (_, lag) in named.items():
                 lagging[key, usable[server].key] = lag
                 self._named.add(server)
@@ -197,7 +197,7 @@ class Outliers:
         history = self.samples.histories.get(server)
         return () if history is None else history.samples
 
-    def _by_refusals(self, servers: Iterable[RawEndpoint], peers: Sequence[RawEndpoint], now: float) -> _Named:
+    def _by_refusals(self, servers: Iterable[RawEndpoint], peers: Sequence[RawEndpoint], usable: int, now: float) -> _Named:
         named: _Named = {}
         for server in set(servers).intersection(peers):
             if (lag := self._refused[server].lag_at(now)) is not None:
@@ -207,7 +207,10 @@ class Outliers:
         working = [peer for peer in peers if peer not in named]
         steadiest = min(working, key=lambda peer: self._refused[peer].last if peer in self._refused else -inf, default=None)
         off = {server: named.pop(server) for server in list(named) if steadiest and self._is_switched_off(server, steadiest)}
-        return off | _latest((len(peers) - len(off)) // 2, named)
+        latest = _latest((usable - len(off)) // 2, named)
+        # Backups and failing backends take no flows, so the half also holds for the peers alone.
+        refusing = [peer for peer in peers if peer in latest][: (len(peers) - len(off)) // 2]
+        return off | {server: latest[server] for server in refusing}
 
     def _is_switched_off(self, server: RawEndpoint, peer: RawEndpoint) -> bool:
         """Whether it was absent while the peer worked. Machines that restart together must not leave all flows to the first."""

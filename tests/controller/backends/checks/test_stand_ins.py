@@ -29,12 +29,14 @@ class Pages:
 
     def __init__(self):
         self.cluster = None
-        self.statuses, self.turned_away, self.asked = {}, set(), set()
+        self.statuses, self.turned_away, self.walled, self.asked = {}, set(), set(), set()
 
     async def run(self, check):
         node, server = HOST.get(), int(check.address.rpartition(".")[2])
         self.asked.add((node, server))
         await self.cluster.answer(TCPCheck(address=check.address, port=check.port))
+        if server in self.walled and node != server:
+            await trio.sleep_forever()
         status = 403 if (node, server) in self.turned_away else self.statuses.get(server, 200)
         check.passes(b"HTTP/1.1 %d \r\n\r\n" % status, has_ended=True)
 
@@ -123,6 +125,19 @@ async def test_the_backends_host_or_three_nodes_stand_in_until_the_claimant_is_b
         await trio.sleep(20)
         assert (await pages.askers(2), await pages.askers(11)) == ({1}, {1})
         assert not [key for node in others for key in node.runner.store.own() if STAND_IN in key]
+
+
+@on_virtual_clock
+async def test_a_server_that_only_its_own_host_can_reach_stays_out_until_another_reaches_it(hosts, pages):
+    pages.walled.add(2)
+    async with hosts(database(2, 3, check=PLAIN), count=3) as (fleet, one, two, three):
+        await trio.sleep(10)
+        await fleet.end(one, "stop")
+        await trio.sleep(90)
+        assert used(two, three) == {3}
+        pages.walled.clear()
+        await trio.sleep(8)
+        assert used(two, three) == {2, 3}
 
 
 @on_virtual_clock

@@ -399,6 +399,14 @@ def test_a_flow_moves_on_until_it_finds_the_last_server() -> None:
     assert host.out(LOGS) == {}, "none is better"
 
 
+def test_with_a_backup_the_same_one_of_two_closed_ports_is_passed_over() -> None:
+    *ordinary, spare = web(at=LOGS).backends
+    host = Clients(web(at=LOGS).with_backends([*ordinary, replace(spare, backup=True)]))
+    for order in (1, 2), (2, 1):
+        host.refuses(*order)
+        assert host.weights(LOGS) == {2: 1, 3: 1}
+
+
 def test_machines_that_are_off_come_on_top_of_the_half_that_errors_can_move() -> None:
     host = Clients(web(8, at=LOGS))
     host.refuses(1, 2, 3, 4, kind=ABSENT)
