@@ -253,7 +253,7 @@ class FileSource:
             is_ours = self._is_included if directory == self.path else partial(eq, self.path.name)
             with DirectoryWatch(directory, is_ours) as watch:
                 while directory == self._directory():
-                    wait = _UNWATCHED_SECONDS
+                    wait, moved = _UNWATCHED_SECONDS, set[str]()
                     if is_reload := self._requests.begin():  # a network file system may show old times until a file is opened
                         changes.names.update(Path(path).name for path in self._contents)
                     try:
@@ -274,7 +274,9 @@ class FileSource:
                         self._last_directory = result.directory
                         self._contents, wait = result.contents, result.again_seconds
                         published |= self._publish(names, result, published=published)
-                        if not result.is_partial:
+                        if result.is_partial:
+                            moved = changes.moved  # the scan that reads those files must know how they came
+                        else:
                             self._requests.answer()
                     counters["watched"] = int(not watch.unwatched)
                     if watch.unwatched:
@@ -282,6 +284,7 @@ class FileSource:
                     changes = Changes(everything=True, names=set(), whole=set())
                     with self._requests.pause:
                         changes = await watch.wait(wait)
+                    changes.moved |= moved - changes.written
                     counters["overflows"] += watch.overflows - overflows
                     overflows = watch.overflows
                 changes.everything = True
@@ -331,7 +334,7 @@ class FileSource:
                     current = self._changed(path, status, old, occasion)
                     files_read += current.open_since is None
                 if current is not old or current.awaits_quiet or current.open_since is not None:
-                    current, seconds = after_quiet(old, current, occasion)
+                    current, seconds = after_quiet(path, old, current, occasion)
                     next_scan = min(next_scan, seconds)
             except _UnsettledError:
                 current, next_scan = replace(old, stamp=()), min(next_scan, _SETTLE_SECONDS)

@@ -13,7 +13,7 @@ from pyminuteman.sources.base import SourceProblem, SourceState
 from pyminuteman.sources.host_names.backend_names import NamesOfVIP
 from pyminuteman.sources.inotify import Changes
 from pyminuteman.sources.waiting_removals import Listing, with_lost_parts
-from pyminuteman.sources.writers import WRITER_SECONDS
+from pyminuteman.sources.writers import WRITER_SECONDS, is_being_written
 from pyminuteman.vips.model import VIP, VIPKey
 
 BEING_WRITTEN: Final = (
@@ -138,14 +138,18 @@ def looks_replaced(old: Origin, new: Origin, status: os.stat_result, occasion: O
     return status.st_ctime_ns <= Path(new.real_path).parent.stat().st_mtime_ns
 
 
-def after_quiet(old: Content, content: Content, occasion: Occasion) -> tuple[Content, float]:
+def after_quiet(path: str, old: Content, content: Content, occasion: Occasion) -> tuple[Content, float]:
     """Apply rule 5. Return the content, which is the same object if nothing has changed, and when to look again."""
     if content.open_since is not None:  # rule 1
         return content, min(WRITER_POLL_SECONDS, max(0.0, content.open_since + WRITER_SECONDS - occasion.now))
     if content.error:  # rule 2
         return content, inf
     now, written_at = occasion.now, content.origin.written_at
-    if written_at is None or not written_at <= now < written_at + _QUIET_SECONDS:
+    quiet_seconds = _QUIET_SECONDS
+    wait_ends = old.waiting is not None and written_at is not None and now >= written_at + quiet_seconds
+    if wait_ends and is_being_written(path, was_seen_writing=False):  # the next command has opened it, and is slow
+        quiet_seconds = WRITER_SECONDS
+    if written_at is None or not written_at <= now < written_at + quiet_seconds:
         return replace(content, waiting=None, is_restless=False, doubted_since=None), inf
     listing = with_lost_parts(old.listing, Listing(content.vips, content.named), now, WRITER_SECONDS)
     doubted_since = content.doubted_since
@@ -160,7 +164,7 @@ def after_quiet(old: Content, content: Content, occasion: Occasion) -> tuple[Con
     )
     if not updated.awaits_quiet:
         return updated, inf
-    return content if updated == content else updated, min(written_at + _QUIET_SECONDS - now, WRITER_POLL_SECONDS)
+    return content if updated == content else updated, min(written_at + quiet_seconds - now, WRITER_POLL_SECONDS)
 
 
 def merged_state(contents: Mapping[str, Content]) -> SourceState:

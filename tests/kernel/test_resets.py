@@ -244,6 +244,7 @@ def test_a_client_that_is_reset_connects_again_from_the_same_port(tmp_path: Path
 STRICT = """
 table inet strict {
     chain input { type filter hook input priority 0; ct state invalid drop; }
+    chain loopback { type filter hook output priority 0; oif lo fib daddr type != local drop; }
     chain output { type filter hook output priority 0; meta l4proto tcp ct state != { new, established, related } drop; }
 }
 """

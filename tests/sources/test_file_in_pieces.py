@@ -129,6 +129,18 @@ async def test_a_file_that_is_never_quiet_loses_after_a_minute_only_what_it_neve
 
 
 @on_virtual_clock
+async def test_a_removal_waits_for_a_slow_command_that_has_opened_the_file(path):
+    async with watching(FileSource(path)) as states:
+        path.write_text(vip(1, 1))
+        await trio.sleep(0.5)
+        with path.open("a") as writer:
+            await trio.sleep(10)
+            writer.write(vip(2, 2, 3))
+        await trio.sleep(5)
+        assert all(shown(state) == WHOLE for state in states)
+
+
+@on_virtual_clock
 async def test_a_writer_that_goes_on_after_its_minute_adds_and_removes_nothing(path):
     async with watching(FileSource(path)) as states:
         with path.open("w") as writer:

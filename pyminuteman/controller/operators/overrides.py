@@ -258,14 +258,21 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
     return reader.overrides
 
 
-async def drain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
-    """Take a node, or a backend behind one VIP or (None) all, out of service."""
-    await _set(store, _BACKEND, target, Override(by, at, reason), None)
+type _Runs = Callable[[ContainerKey], bool]
 
 
-async def cut(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
+def _nowhere(_container: ContainerKey) -> bool:
+    return False
+
+
+async def drain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float, runs: _Runs = _nowhere) -> None:
+    """Take a node, or a backend behind one VIP or (None) all, out of service. ``runs`` says if a container is a backend."""
+    await _set(store, _BACKEND, target, Override(by, at, reason), None, runs=runs)
+
+
+async def cut(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float, runs: _Runs = _nowhere) -> None:
     """Like :func:`drain`, and end the connections that are left."""
-    await _set(store, _BACKEND, target, Override(by, at, reason), 0)
+    await _set(store, _BACKEND, target, Override(by, at, reason), 0, runs=runs)
 
 
 async def undrain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float, also_unseen: bool = False) -> None:
@@ -273,10 +280,12 @@ async def undrain(store: Store, target: OverrideTarget, *, by: str, reason: str,
     await _undo(store, _BACKEND, target, Override(by, at, reason), also_unseen=also_unseen)
 
 
-async def set_weight(store: Store, target: BackendTarget, weight: int, *, by: str, reason: str, at: float) -> None:
+async def set_weight(
+    store: Store, target: BackendTarget, weight: int, *, by: str, reason: str, at: float, runs: _Runs = _nowhere
+) -> None:
     """Give a backend this weight in place of its source's. Raises InvalidVIPError unless it is 0 to 65535."""
     Adjustments(weights={target: weight})  # validates the weight; readers would reject an invalid one
-    await _set(store, WEIGHT, target, Override(by, at, reason), weight)
+    await _set(store, WEIGHT, target, Override(by, at, reason), weight, runs=runs)
 
 
 async def clear_weight(
@@ -309,7 +318,7 @@ async def _remove_undone(store: Store, names: Iterable[str]) -> None:
             await store.update(key, Remove())
 
 
-async def _set(store: Store, kind: str, target: OverrideTarget, override: Override, weight: int | None) -> None:
+async def _set(store: Store, kind: str, target: OverrideTarget, override: Override, weight: int | None, *, runs: _Runs) -> None:
     """``kind`` is the prefix of drains or of weights."""
     key, value = _key(kind, target), _packed(target, override, weight)
     if isinstance(target, NodeId):
@@ -323,7 +332,7 @@ async def _set(store: Store, kind: str, target: OverrideTarget, override: Overri
             continue
         other_key = _key(kind, (vip, other))
         has_its_port = as_given(called) in other.fixed_ports
-        is_outdated = has_its_port or other.containers <= containers_of(called)
+        is_outdated = _is_outdated(other, called, runs, has_same_key=other_key == key)
         if other.fixed_ports and not has_its_port:
             if other.containers and is_outdated:  # its container has moved, and its port may have another one by now
                 narrowed[other_key] = _for_target(store.read(other_key), (vip, replace(other, containers=frozenset())))
@@ -337,6 +346,16 @@ async def _set(store: Store, kind: str, target: OverrideTarget, override: Overri
         await store.update(_key(kind, earlier), Assign(_packed(earlier, override, None, undone=True)))
     for other_key, of_ports in narrowed.items():
         await store.update(other_key, Assign(of_ports))
+
+
+def _is_outdated(order: BoundKey, called: BackendKey, runs: _Runs, *, has_same_key: bool) -> bool:
+    """Whether a new order leaves nothing for which an earlier one is needed."""
+    left = order.containers - containers_of(called)
+    if as_given(called) not in order.fixed_ports:
+        return not left
+    if not has_same_key:
+        return True  # it cannot be set aside, and would go on holding the port
+    return not any(map(runs, left))
 
 
 def _for_target(value: SharedValue | None, target: BackendTarget) -> bytes:

@@ -70,7 +70,8 @@ _DECOY_PORTS: Final = range(1024, 65536)
 """They are used in turn, and there are more of them than knocks in the life of a translation."""
 _turns: Final = count()
 _LOOPBACK: Final[dict[int, str]] = {socket.AF_INET: "127.0.0.1", socket.AF_INET6: "::1"}
-"""The address of the decoys for clients. With a client's own address, a decoy could match another of its connections."""
+_UNUSED_PORTS: Final = range(1, 512)
+"""A decoy at a client's address must match none of its connections. Even bindresvport(3) gives no port below 512."""
 _ENDED_SECONDS: Final = 120
 """For this long, a client that has missed its knocks can get its reset through a strict firewall. It is conntrack's own time
 for TIME_WAIT. A table that is nearly full drops such entries early (gc_worker in net/netfilter/nf_conntrack_core.c)."""
@@ -189,11 +190,11 @@ def knock_at_clients(connections: Iterable[Connection]) -> Knocks:
                 tracking = tracking_of(virtual)
                 with _socket_at(virtual) as sock:
                     # The mark lets it pass the guard, which covers the VIP and the source of a sticky VIP's local clients.
-                    if connection.client == connection.virtual or is_local(connection.client):
+                    if is_here := connection.client == connection.virtual or is_local(connection.client):
                         sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESET_MARK)
                     if netfilter is None:
                         _send_syn(sock, (connection.client, connection.client_port))
-                    elif sent := _knock_at_client(netfilter, sock, connection, tracking):
+                    elif sent := _knock_at_client(netfilter, sock, connection, tracking, is_here=is_here):
                         knocks.add(sent)
             except OSError as failure:
                 hint = "; a port below 1024 needs CAP_NET_BIND_SERVICE" if failure.errno == EACCES else ""
@@ -232,7 +233,7 @@ def _tracking_of(netfilter: socket.socket | None, virtual: RawEndpoint) -> _Trac
 
 
 def _knock_at_client(
-    netfilter: socket.socket, sock: socket.socket, connection: Connection, tracking: _Tracking
+    netfilter: socket.socket, sock: socket.socket, connection: Connection, tracking: _Tracking, *, is_here: bool
 ) -> _Sent | None:
     """Return the knock if conntrack will show its answer."""
     client, virtual = (connection.client, connection.client_port), (connection.virtual, connection.virtual_port)
@@ -245,9 +246,7 @@ def _knock_at_client(
         if entry is not None and _is_successor(entry.flow, connection):
             return None
         has_ended = entry is not None and _has_ended(entry, client)
-    decoy = _next_decoy(_LOOPBACK[sock.family])
-    redirection = nfnetlink.add_redirection(virtual, decoy, client, _TRANSLATION_SECONDS)
-    if tracking is _Tracking.WITH_NAT and _is_done(netfilter, redirection):
+    if tracking is _Tracking.WITH_NAT and (decoy := _redirected(netfilter, virtual, client, is_here=is_here)):
         _send_syn(sock, decoy)
     elif has_ended:
         _is_done(netfilter, nfnetlink.set_replaceable(client, virtual, is_replaceable=False))
@@ -259,6 +258,20 @@ def _knock_at_client(
         _send_syn(sock, client)
     if has_ended and tracking is not _Tracking.NONE:
         return _Sent(connection, client, virtual, inf)
+    return None
+
+
+def _redirected(netfilter: socket.socket, virtual: RawEndpoint, client: RawEndpoint, *, is_here: bool) -> RawEndpoint | None:
+    """Make a decoy lead to the client, and return it.
+
+    A firewall sees the device of the decoy's route (nf_hook_state is not renewed by nf_nat_ipv4_local_fn), so the client's own
+    address comes first. Loopback serves a client with more connections than that address has unused ports.
+    """
+    on_loopback = _next_decoy(_LOOPBACK[address_family(client[0])])
+    at_client = client[0], _UNUSED_PORTS[on_loopback[1] % len(_UNUSED_PORTS)]
+    for decoy in (on_loopback,) if is_here else (at_client, on_loopback):
+        if _is_done(netfilter, nfnetlink.add_redirection(virtual, decoy, client, _TRANSLATION_SECONDS)):
+            return decoy
     return None
 
 

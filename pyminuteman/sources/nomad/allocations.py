@@ -17,8 +17,8 @@ from pyminuteman.addresses import format_endpoint
 from pyminuteman.sources.nomad.answers import Allocation, Port, Registration, Report
 from pyminuteman.vips.policy import Networks
 
-_DEFAULT_BRIDGES: Final = Networks("172.26.64.0/20", "172.17.0.0/16", "10.88.0.0/16")
-"""Nomad's, Docker's and Podman's. They count only where the allocation cannot be read."""
+_DEFAULT_BRIDGES: Final = Networks("172.26.64.0/20", "172.17.0.0/16")
+"""Nomad's and Docker's. They count only where the allocation cannot be read. Podman's is in 10.0.0.0/8, like many hosts."""
 _NO_PORT: Final = 'it has no port. Add port = "LABEL" to its service block, with a port of the group\'s network block'
 _NOT_KNOWN: Final = "{address} is on a host's bridge, and its allocation cannot be read, so its host's port is not known"
 _NOT_MAPPED: Final = (

@@ -3,7 +3,7 @@
 1. An operator gives an address and a port. The order belongs to the containers that are there at that moment, wherever they
    are published later. There are several if TCP and UDP lead to different ports or containers.
 2. It applies to another container only at a fixed port: one that an operator, and not the engine, had chosen for a container
-   of rule 1. A later order at such a port replaces it.
+   of rule 1. A later order at such a port replaces it, except for a container that runs elsewhere by then.
 3. A backend that is not known as a container is covered if it has the given address, or the present one of such a container.
    A file may list a container's port too, and so does a host that has gone back to 0.10.0.
 4. To end an order, the operator gives the present address of its container, one of its fixed ports, or else the address at

@@ -256,7 +256,7 @@ async def test_the_weight_of_a_fixed_port_waits_until_the_next_container_is_read
         assert site.weights() == {1: 1, 3: 8}
         await site.run(fixed("v1", 4), fixed("v2", 3), fixed("green", 2))
         await site.order("set_weight", 3, 2)
-        assert site.weights() == {2: 1, 3: 2, 4: 1}, "a later weight of a fixed port replaces the earlier one"
+        assert site.weights() == {2: 1, 3: 2, 4: 8}, "a later weight of the port leaves that of its former container"
 
 
 @on_virtual_clock
