@@ -246,8 +246,12 @@ def _knock_at_client(
         if entry is not None and _is_successor(entry.flow, connection):
             return None
         has_ended = entry is not None and _has_ended(entry, client)
-    if tracking is _Tracking.WITH_NAT and (decoy := _redirected(netfilter, virtual, client, is_here=is_here)):
+    # A firewall sees the device of the decoy's route, because NAT does not renew the hook's state (nf_nat_ipv4_local_fn).
+    decoy = _LOOPBACK[sock.family] if is_here else connection.client, _UNUSED_PORTS[next(_turns) % len(_UNUSED_PORTS)]
+    redirection = nfnetlink.add_redirection(virtual, decoy, client, _TRANSLATION_SECONDS)
+    if tracking is _Tracking.WITH_NAT and _is_done(netfilter, redirection):
         _send_syn(sock, decoy)
+        _is_done(netfilter, nfnetlink.delete_connection(virtual, decoy))  # a large pool needs the decoy again
     elif has_ended:
         _is_done(netfilter, nfnetlink.set_replaceable(client, virtual, is_replaceable=False))
         try:
@@ -258,20 +262,6 @@ def _knock_at_client(
         _send_syn(sock, client)
     if has_ended and tracking is not _Tracking.NONE:
         return _Sent(connection, client, virtual, inf)
-    return None
-
-
-def _redirected(netfilter: socket.socket, virtual: RawEndpoint, client: RawEndpoint, *, is_here: bool) -> RawEndpoint | None:
-    """Make a decoy lead to the client, and return it.
-
-    A firewall sees the device of the decoy's route (nf_hook_state is not renewed by nf_nat_ipv4_local_fn), so the client's own
-    address comes first. Loopback serves a client with more connections than that address has unused ports.
-    """
-    on_loopback = _next_decoy(_LOOPBACK[address_family(client[0])])
-    at_client = client[0], _UNUSED_PORTS[on_loopback[1] % len(_UNUSED_PORTS)]
-    for decoy in (on_loopback,) if is_here else (at_client, on_loopback):
-        if _is_done(netfilter, nfnetlink.add_redirection(virtual, decoy, client, _TRANSLATION_SECONDS)):
-            return decoy
     return None
 
 

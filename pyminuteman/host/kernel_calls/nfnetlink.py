@@ -210,6 +210,12 @@ def get_connection(client: RawEndpoint, target: RawEndpoint) -> bytes:
     )
 
 
+def delete_connection(source: RawEndpoint, target: RawEndpoint) -> bytes:
+    """Encode a request that deletes the entry which :func:`get_connection` finds."""
+    body = _tcp_tuple(_ORIGINAL, source, target)
+    return request(CONNTRACK | _CT_DELETE, body, flags=ACKNOWLEDGE, family=address_family(target[0]))
+
+
 def add_translation(client: RawEndpoint, target: RawEndpoint, seen_as: RawEndpoint, server: RawEndpoint, seconds: int) -> bytes:
     """Encode a request for an entry that changes both ends of a TCP connection, and ends after this time whatever happens.
 

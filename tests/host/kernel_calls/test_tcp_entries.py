@@ -60,6 +60,7 @@ def test_the_entries_for_a_knock_at_a_client(family):
         nfnetlink.attributes_of_message(body_of(nfnetlink.add_redirection(target, decoy, client, 1)))
     )
     assert (redirection.client, redirection.target, redirection.seen_as) == (target, decoy, decoy)
+    assert body_of(nfnetlink.delete_connection(target, decoy)) == body_of(nfnetlink.get_connection(target, decoy))
     for is_replaceable, details in (
         (True, {4: b"\x0c\x0c", 5: b"\x0c\x0c"}),
         (False, {1: b"\7", 4: b"\x08\x0c", 5: b"\x08\x0c"}),

@@ -115,7 +115,8 @@ class Vacancies:
         # A pass on its own host would bring a server back that a firewall hides from all others.
         needs_other_host = found.verdict is Verdict.BAD and not has_http_status(found.reason)
         if host in self._table.own_addresses:
-            return not needs_other_host or not self._nodes.live
+            is_only_stopped = "refused" in found.reason.lower()  # firewalls mostly drop, and a cold standby must be found
+            return not needs_other_host or (is_only_stopped and not self._nodes.live)
         return self._is_among_first and (needs_other_host or host not in self._live_hosts)
 
     def _comes_early(self, nodes: Mapping[NodeId, object]) -> bool:

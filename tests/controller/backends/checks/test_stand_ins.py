@@ -141,6 +141,18 @@ async def test_a_server_that_only_its_own_host_can_reach_stays_out_until_another
 
 
 @on_virtual_clock
+@pytest.mark.parametrize(("is_walled", "expected"), [(False, {2, 11}), (True, {11})])
+async def test_the_only_node_finds_its_server_started_but_cannot_judge_a_firewall(hosts, pages, is_walled, expected):
+    async with hosts(database(2, 11, check=PLAIN)) as (fleet, one, two):
+        (pages.walled if is_walled else fleet.cluster.refusing).add(2)
+        await trio.sleep(15)
+        await fleet.end(one, "stop")
+        fleet.cluster.refusing.clear()
+        await trio.sleep(15)
+        assert used(two) == expected
+
+
+@on_virtual_clock
 async def test_the_status_names_a_stand_in_that_is_turned_away(hosts, pages):
     async with hosts(database(11, 12, check=PLAIN)) as (fleet, one, two):
         pages.turned_away.add((2, 12))
