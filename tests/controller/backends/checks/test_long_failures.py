@@ -18,25 +18,11 @@ from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import Backend, BackendKey
 from pyminuteman.vips.resolution import NO_LAST_RESORT
+from tests.controller.backends.checks.databases import OTHER, PRIMARY, database, used
 from tests.controller.fleet import complaints, open_fleet
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.support.controller.watcher import Watcher
 from tests.support.virtual_time import on_virtual_clock
-
-PRIMARY = HealthCheck("http", path="/primary")
-OTHER = vip(API, 99)
-"""For a host that does not define the database."""
-
-
-def database(*hosts, check=PRIMARY, key=WEB, **settings):
-    """A VIP whose servers have no daemon."""
-    return vip(key, check=check, **settings).with_backends(Backend(f"10.0.0.{host}", 80) for host in hosts or (11, 12, 13))
-
-
-def used(*nodes, key=WEB):
-    first, *others = ({host for host, weight in node.kernel.weights(key).items() if weight} for node in nodes)
-    assert all(other == first for other in others)
-    return first
 
 
 def marks(node):

@@ -13,7 +13,7 @@ from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import Backend, BackendKey
-from tests.controller.backends.checks.test_long_failures import OTHER, database, used
+from tests.controller.backends.checks.databases import OTHER, database, used
 from tests.controller.fleet import complaints, open_fleet
 from tests.controller.kernel_rig import WEB, vip
 from tests.controller.virtual_cluster import HOST, open_cluster
