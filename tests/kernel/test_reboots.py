@@ -56,8 +56,9 @@ def reboot(cluster, node, servers):
         end_listener(servers.pop(node).listener)
         cluster.namespaces.take_down([node])
         subprocess.run(cluster.namespaces.command_inside(node, ["ipvsadm", "--clear"]), check=True, timeout=60)
-        expected = {"member", "orphaned", "check"} if node == 0 else {"member"}
+        expected = {"member", "orphaned"} if node == 0 else {"member"}
         cluster.wait_until(lambda: all(expected <= problems(cluster, other) for other in others), f"they report {expected}")
+        cluster.wait_until(lambda: all("check" not in problems(cluster, other) for other in others), "they stand in")
         cluster.revive([node])
         cluster.wait_until(lambda: rows(cluster, node), "it has its table again")
         time.sleep(1)  # servers often start after the daemon
