@@ -31,10 +31,12 @@ def in_use(node: Node, key: ServiceKey) -> set[int]:
 
 
 class Day:
-    def __init__(self, cluster: Cluster, forward: str) -> None:
+    def __init__(self, cluster: Cluster, forward: str, *, is_plain: bool) -> None:
         self.cluster = cluster
+        self.is_plain = is_plain
         self.vip = partial(vip, forward=method_of(forward))
-        self.checked = self.vip(WEB, 8, 9, check=HealthCheck("tcp"))
+        self.checked = self.vip(WEB, 8, 9, check=HealthCheck("tcp") if is_plain else HealthCheck("tcp", fall=3))
+        self.web_meanwhile = {8, 9} if is_plain else {9}
         *self.others, self.host = cluster.nodes
 
     async def expect(self, *, after: float, web: set[int], uses_host: bool) -> None:
@@ -56,10 +58,11 @@ class Day:
         self.cluster.silent.clear()
         self.host = await self.cluster.start_again(self.host)
 
-    async def expect_paused_checks(self, *, uses_host: bool) -> None:
+    async def expect_checks_meanwhile(self, *, uses_host: bool) -> None:
+        """The failing backend recovers. Only a stand-in notices that."""
         self.cluster.refusing.clear()
-        await self.expect(after=2, web={9}, uses_host=uses_host)
-        await self.expect(after=BEYOND_THE_LEASE_SECONDS, web={9}, uses_host=uses_host)
+        await self.expect(after=8 if self.is_plain else 2, web=self.web_meanwhile, uses_host=uses_host)
+        await self.expect(after=BEYOND_THE_LEASE_SECONDS, web=self.web_meanwhile, uses_host=uses_host)
 
     async def expect_return(self) -> None:
         await self.boot()
@@ -69,7 +72,7 @@ class Day:
 
 async def restarted(day: Day) -> None:
     await day.stop()
-    await day.expect_paused_checks(uses_host=True)
+    await day.expect_checks_meanwhile(uses_host=True)
     await day.expect_return()
 
 
@@ -85,13 +88,13 @@ async def shut_down(day: Day) -> None:
     await day.host.commands.announce_shutdown()
     await day.expect(after=1, web={9}, uses_host=False)
     await day.die()
-    await day.expect_paused_checks(uses_host=False)
+    await day.expect_checks_meanwhile(uses_host=False)
     await day.expect_return()
 
 
 async def dead(day: Day) -> None:
     await day.die()
-    await day.expect_paused_checks(uses_host=False)
+    await day.expect_checks_meanwhile(uses_host=False)
     await day.expect_return()
 
 
@@ -101,9 +104,9 @@ async def reinstalled(day: Day) -> None:
     shutil.rmtree(day.cluster.disks / str(day.host.number))
     await day.boot()
     await trio.sleep(15)
-    await day.expect_paused_checks(uses_host=True)
+    await day.expect_checks_meanwhile(uses_host=True)
     assert len((await day.others[0].status.observe()).members) == len(day.others)
-    assert in_use(day.host, WEB) == {9}
+    assert in_use(day.host, WEB) == day.web_meanwhile
     day.host.source.push([day.vip(WEB, 7)])
     await day.expect(after=2, web={7}, uses_host=True)
 
@@ -143,15 +146,15 @@ def test_every_row_of_the_table_is_walked() -> None:
 
 @also_with_route
 @pytest.mark.concurrent
-@pytest.mark.parametrize("count", [2, 3])
+@pytest.mark.parametrize(("count", "is_plain"), [(2, False), (2, True), (3, False)])
 @pytest.mark.parametrize("row", [*ROWS, replaced])
 @on_virtual_clock
-async def test_the_other_nodes_do_what_the_page_says(row, count: int, forward: str, tmp_path: Path) -> None:
+async def test_the_other_nodes_do_what_the_page_says(row, count: int, forward: str, tmp_path: Path, *, is_plain: bool) -> None:
     async with open_cluster() as cluster:
         cluster.disks, cluster.refusing = tmp_path, {8}
         for _ in range(count):
             await cluster.start()
-        day = Day(cluster, forward)
+        day = Day(cluster, forward, is_plain=is_plain)
         day.host.source.push([day.checked])
         day.others[0].source.push([day.vip(API, 1, count)])
         await day.expect(after=8, web={9}, uses_host=True)

@@ -56,7 +56,8 @@ async def test_nothing_reads_a_file_between_a_write_and_its_close(tmp_path: Path
 
 
 @pytest.mark.trio
-async def test_a_writer_is_found_behind_a_link_and_after_another_has_closed_the_file(tmp_path: Path) -> None:
+async def test_a_writer_is_found_behind_a_link_and_after_another_has_closed_the_file(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("pyminuteman.sources.file._RESCAN_SECONDS", 0.2)  # no event tells of a link's target
     (tmp_path / "vips.d").mkdir()
     target, link = tmp_path / "target", tmp_path / "vips.d" / "web.toml"
     write(target, ONE + TWO)
