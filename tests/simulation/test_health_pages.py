@@ -6,7 +6,7 @@ from pyminuteman.controller.backends.checks import doubtful_marks, vacancies
 from pyminuteman.controller.backends.checks.stand_ins import StandIns
 from tests.simulation.worlds.health_pages import run_seed
 
-QUICK = (0, 4, 1, 2, 18, 3, 11)
+QUICK = (32, 4, 1, 2, 18, 3, 11)
 """Each event, also with a removal that is not held back, a check with a secret, and a restart of the only stand-in."""
 
 

@@ -3,7 +3,8 @@
 1. It stands in for absent claimants, as :mod:`~pyminuteman.controller.backends.checks.vacancies` decides. A firewall or an
    allow list may keep it out, so a failure counts only once it has seen that backend pass. A published result shows that.
 2. It goes on checking a backend whose removal is held back, if it has seen that backend pass. The check may hold a secret, so
-   it runs as this node's source last gave it, and on no other backend.
+   it runs as this node's source last gave it, and on no other backend. Its last result outlasts this node's hold for a moment,
+   or a node that still holds the backend would take it back.
 
 Until such a check counts, the backend is treated as if this node did not make it.
 """
@@ -31,11 +32,15 @@ class StandIns:
     Attributes:
         targets: The checks to run, as of the last :meth:`plan`.
         repeated: The settings of those of rule 1.
+        lingering: The backends that are no longer held here, and whose results are still published.
+        again_at: When the next of those ends.
     """
 
     def __init__(self, table: DesiredTable, stored: Callable[[str], bytes | None]) -> None:
         self.targets: dict[Pair, Target] = {}
         self.repeated: dict[Pair, HealthCheck] = {}
+        self.lingering: frozenset[Pair] = frozenset()
+        self.again_at = inf
         self._table, self._stored = table, stored
         self._policy = CheckPolicy()
         self._unlisted: dict[Pair, Target] = {}
@@ -50,8 +55,11 @@ class StandIns:
         gone = (pair for pair in self._unlisted if pair[0] not in self._table.vips_with(pair[1]))
         self._gone_since = {pair: self._gone_since.get(pair, now) for pair in gone}
         for pair in list(self._unlisted):
-            if pair in listed or now - self._gone_since.get(pair, inf) > _HOLD_SECONDS:
+            if pair in listed or now >= self._gone_since.get(pair, inf) + _HOLD_SECONDS:
                 del self._unlisted[pair]
+        gone_lately = (pair for pair in self._gone_since if pair in self._unlisted)
+        self.lingering = frozenset(pair for pair in gone_lately if pair in self.targets or pair in self.lingering)
+        self.again_at = min((self._gone_since[pair] for pair in self.lingering), default=inf) + _HOLD_SECONDS
 
     def wanted(self, decision: Decision) -> tuple[dict[Pair, HealthCheck], dict[Pair, Target]]:
         """The checks of rule 1, and those of rule 2."""
@@ -100,7 +108,7 @@ class StandIns:
         untold = {pair for pair, health in counting.items() if not health.healthy and pair not in told}
         waiting = {vip for vip, _ in untold}
         entries: dict[str, bytes] = {}
-        for pair in self.targets:
+        for pair in (*self.targets, *self.lingering):
             found = None if pair in untold else of_health(counting.get(pair))
             if found is not None and (found.reason or pair[0] not in waiting):
                 entries[key_of_result(pair, STAND_IN)] = encode(found.reason)

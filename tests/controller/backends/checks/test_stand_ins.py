@@ -220,6 +220,7 @@ async def test_a_held_backend_keeps_its_check(pages, left):
         await confirm(reader)
         await trio.sleep(40)
         assert await pages.askers(12) == set()
+        assert not [key for key in reader.runner.store.own() if STAND_IN in key]
 
 
 @on_virtual_clock
