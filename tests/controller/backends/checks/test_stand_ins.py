@@ -6,8 +6,12 @@ from dataclasses import replace
 import pytest
 import trio
 
-from pyminuteman.controller.backends.evidence.shared_results import STAND_IN, key_of_result
+from pyminuteman.controller.backends.checks.stand_ins import StandIns
+from pyminuteman.controller.backends.decision import CheckDecision, Decision
+from pyminuteman.controller.backends.evidence.shared_results import LONG_FAILURE, STAND_IN, key_of_result
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
+from pyminuteman.health.hysteresis import CheckPolicy
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import blames_the_check
 from pyminuteman.views.vips import backends_view
 from pyminuteman.vips.claims import Claim
@@ -18,6 +22,7 @@ from tests.controller.fleet import complaints, open_fleet
 from tests.controller.kernel_rig import WEB, vip
 from tests.controller.virtual_cluster import HOST, open_cluster
 from tests.support.controller.removals import Registry, confirm, read, say
+from tests.support.controller.watcher import Watcher
 from tests.support.virtual_time import on_virtual_clock
 
 PLAIN = HealthCheck("http", path="/health")
@@ -232,3 +237,93 @@ async def test_a_check_does_not_follow_the_held_backends_of_another_node(pages):
         await trio.sleep(5)
         await say(two)
         assert (await pages.askers(12), used(one)) == ({2}, {11, 12, 13, 14})
+
+
+@on_virtual_clock
+async def test_a_stand_in_ends_the_mark_of_a_standby_and_marks_the_server_that_it_has_replaced(hosts, pages):
+    pages.statuses[2] = 503
+    async with hosts(database(2, 3, check=PLAIN), count=4) as (fleet, one, two, three, four):
+        await trio.sleep(70)
+        await fleet.end(one, "crash")
+        await trio.sleep(15)
+        pages.statuses = {3: 503}
+        await trio.sleep(70)
+        pages.statuses[2] = 503
+        await trio.sleep(10)
+        assert used(two, three, four) == {2}
+
+
+@on_virtual_clock
+async def test_a_mark_that_stand_ins_have_given_outlasts_one_of_them(hosts, pages):
+    async with hosts(database(11, 12, check=PLAIN), count=3) as (fleet, one, two, three):
+        await fleet.end(one, "crash")
+        await trio.sleep(15)
+        pages.statuses[12] = 503
+        await trio.sleep(70)
+        pages.statuses[11] = 503
+        await fleet.end(two, "stop")
+        await trio.sleep(20)
+        assert used(three) == {11}
+
+
+@on_virtual_clock
+async def test_a_mark_of_a_default_check_does_not_count_while_nobody_checks_and_all_others_are_dead(hosts, pages):
+    pages.statuses[12] = 503
+    async with hosts(database(1, 12, check=None)) as (fleet, one, two):
+        health = SourceHealthConfig(check="http:/health?key=secret")
+        one.configure(health={"web": health}, policy=health)
+        await trio.sleep(70)
+        assert used(two) == {1}
+        await fleet.end(one, "crash")
+        await trio.sleep(30)
+        assert used(two) == {12}
+
+
+def test_a_backend_that_has_gone_since_the_decision_is_not_checked():
+    gone = database().key, BackendKey("10.0.0.99", 80)
+    stand_ins = StandIns(Watcher(database()).table, lambda _key: None)
+    stand_ins.plan(Decision(checks=CheckDecision(standing_in={gone: PLAIN})), CheckPolicy(), ())
+    assert not stand_ins.targets
+
+
+@on_virtual_clock
+async def test_the_marks_of_a_check_that_all_backends_turn_away_do_not_count(hosts, pages):
+    pages.statuses |= {12: 404, 13: 301}
+    async with hosts(database(check=PLAIN)) as (_, one, two):
+        await trio.sleep(70)
+        for listed, expected in ((12, 13), {12, 13}), ((11, 12, 13), {11}):
+            one.source.push([database(*listed, check=PLAIN)])
+            await trio.sleep(5)
+            assert used(one, two) == expected
+            pages.statuses[11] = 503
+
+
+@on_virtual_clock
+async def test_the_result_of_a_dead_stand_in_gives_way_to_a_claimant_that_starts(hosts, pages):
+    async with hosts(database(2, 11, check=PLAIN), count=3) as (fleet, one, two, three):
+        await fleet.end(one, "stop")
+        await trio.sleep(10)
+        pages.statuses[2] = 503
+        await trio.sleep(5)
+        await fleet.end(two, "stop")
+        pages.statuses.clear()
+        pages.turned_away.add((3, 2))
+        await trio.sleep(10)
+        assert used(three) == {11}
+        await fleet.start(1, database(2, 11, check=PLAIN), is_new=False)
+        await trio.sleep(5)
+        assert used(three) == {2, 11}
+
+
+@on_virtual_clock
+async def test_a_stand_ins_mark_counts_before_it_repeats_any_claim(hosts, pages):
+    async with hosts(database(11, 12, check=PLAIN), count=3) as (fleet, one, two, three):
+        pages.turned_away |= {(3, 11), (3, 12)}
+        await fleet.end(one, "stop")
+        await trio.sleep(10)
+        pages.statuses |= {11: 503, 12: 503}
+        await trio.sleep(10)
+        pair = database().key, BackendKey("10.0.0.12", 80)
+        await two.runner.store.put_own(key_of_result(pair, LONG_FAILURE), b"xx")
+        await trio.sleep(0.5)
+        assert used(three) == {11}
