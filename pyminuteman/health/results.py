@@ -43,6 +43,11 @@ def is_answer(failure: Result | None, obstacle: Obstacle | None) -> bool:
     return obstacle in {None, Obstacle.TURNED_AWAY} and failure in {Result.FAILED, Result.REFUSED}
 
 
+def is_refusal(reason: str) -> bool:
+    """Whether the reason of a failure says that the connection was refused."""
+    return "refused" in reason.lower()
+
+
 def has_http_status(reason: str) -> bool:
     """Whether the reason of a failure shows that an HTTP check has reached its server."""
     return _ANSWERED.match(reason) is not None

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import errno
+import os
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -99,6 +101,21 @@ async def test_a_reload_or_a_rename_removes_at_once(path, tmp_path, how):
                 path.unlink()
                 path.symlink_to(new / "a.toml")
         await trio.sleep(0.2)
+        assert shown(states[-1]) == {2: [2]}
+
+
+@on_virtual_clock
+async def test_a_directory_that_is_renamed_before_its_files_have_settled_removes_at_once(path, tmp_path, monkeypatch):
+    async with watching(FileSource(path.parent)) as states:
+        monkeypatch.setattr(file, "_SETTLE_SECONDS", 0.25)
+        monkeypatch.setattr(file, "time", SimpleNamespace(time=lambda: written_at + trio.current_time() - began))
+        (new := tmp_path / "new").mkdir()
+        (new / "a.toml").write_text(vip(2, 2))
+        written_at, began = (new / "a.toml").stat().st_ctime, trio.current_time()
+        os.utime(new / "a.toml")  # both times are equal, as after a write in place
+        path.parent.rename(tmp_path / "old")
+        new.rename(path.parent)
+        await trio.sleep(1)
         assert shown(states[-1]) == {2: [2]}
 
 

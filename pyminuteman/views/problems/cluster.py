@@ -100,13 +100,13 @@ def of_absent_checks(observation: Observation) -> Found:
     if not away:
         return
     claims = observation.judgement.accepted
-    covered = {(claim.vip.key, backend.key) for claim in claims if claim.node not in away for backend in claim.vip.backends}
+    attended = {(claim.vip.key, backend.key) for claim in claims if claim.node not in away for backend in claim.vip.backends}
     hosts, names = observation.nodes_by_address(), observation.names()
     unchecked: dict[tuple[str, bool], set[str]] = {}
     for claim in claims:
         for backend in claim.vip.backends:
             pair = claim.vip.key, backend.key
-            if pair in covered or observation.covered(pair):
+            if pair in attended or observation.is_covered(pair):
                 continue
             if _needs_its_claimant(claim, hosts.get(backend.agent)):
                 unchecked.setdefault((names(claim.node), bool(claim.repeatable_check)), set()).add(str(claim.vip.key))

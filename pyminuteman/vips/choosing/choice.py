@@ -13,6 +13,7 @@ usable backend.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from pyminuteman.ipvs.destination import Destination
@@ -137,10 +138,7 @@ def _lagging(used: Sequence[Candidate], group: Sequence[Candidate], protocol: Pr
     if protocol is Protocol.UDP:
         # An error holds for a heavy backend too. Those that could be forged have been limited where their origin is known.
         return named[: len(used) - 1]
-
-    def weight(candidate: Candidate) -> int:
-        return candidate.destination.weight
-
+    weight = attrgetter("destination.weight")
     room = sum(map(weight, used)) - sum(map(weight, group)) / 2
     lagging = []
     for other in named:

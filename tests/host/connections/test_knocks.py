@@ -155,6 +155,16 @@ def test_the_first_knock_resets_a_client_whatever_the_host_tracks(stack, address
 
 
 @FAMILIES
+def test_a_decoy_is_free_again_after_its_knock(stack, address, monkeypatch):
+    monkeypatch.setattr("pyminuteman.host.connections.knocks._UNUSED_PORTS", range(7, 8))
+    client, connection = waiting_client(Server(stack, address))
+    nft(HOSTS["NAT"])
+    knock_at_clients([connection])
+    assert not is_open(client)
+    assert not entries_to(("::1" if ":" in address else "127.0.0.1", 7))
+
+
+@FAMILIES
 @pytest.mark.parametrize("host", ["NAT", "no NAT"])
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_the_next_connection_from_a_cut_port_gets_an_entry_of_its_own(stack, address, host, is_silent):

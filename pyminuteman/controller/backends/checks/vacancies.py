@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.evidence.shared_results import NO_VERDICT, Nodes, Pair, Said, VIPVerdict
-from pyminuteman.health.results import has_http_status
+from pyminuteman.health.results import has_http_status, is_refusal
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
@@ -38,6 +38,11 @@ class Vacancy(NamedTuple):
     check: HealthCheck | None = None
     is_ending: bool = False
     is_held: bool = False
+
+    @property
+    def is_unchecked(self) -> bool:
+        """Whether no node can make the check."""
+        return self.check is None and not self.is_ending and not self.is_held
 
 
 class Starts:
@@ -115,7 +120,7 @@ class Vacancies:
         # A pass on its own host would bring a server back that a firewall hides from all others.
         needs_other_host = found.verdict is Verdict.BAD and not has_http_status(found.reason)
         if host in self._table.own_addresses:
-            is_only_stopped = "refused" in found.reason.lower()  # firewalls mostly drop, and a cold standby must be found
+            is_only_stopped = is_refusal(found.reason)  # firewalls mostly drop, and a cold standby must be found
             return not needs_other_host or (is_only_stopped and not self._nodes.live)
         return self._is_among_first and (needs_other_host or host not in self._live_hosts)
 

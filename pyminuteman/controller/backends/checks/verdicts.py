@@ -61,6 +61,7 @@ from pyminuteman.controller.backends.evidence.shared_results import (
 )
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
+from pyminuteman.health.results import is_refusal
 from pyminuteman.vips.choosing.standing import Finder, Finding
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import BackendTarget
@@ -309,7 +310,7 @@ def finding_of(checks: CheckDecision, pair: Pair) -> Finding:
     """Why the check that counts for a backend of one VIP fails, and on which node."""
     found = checks.of_vips.get(pair) or checks.failures.get(pair, NO_VERDICT)
     words = _NAMED.sub("", found.reason)
-    return Finding(Finder.CHECK, words, found.node, is_refusal="refused" in words.lower())  # an entry has only the words
+    return Finding(Finder.CHECK, words, found.node, is_refusal=is_refusal(words))  # an entry has only the words
 
 
 def fitting(results: dict[str, bytes], room: int) -> tuple[Mapping[str, bytes], int]:

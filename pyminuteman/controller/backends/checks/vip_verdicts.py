@@ -179,7 +179,7 @@ class VIPVerdicts:
             if self._vacancies.is_my_turn(pair, vacancy, results.get(pair, {}), self._current.items[pair]):
                 standing_in[pair] = vacancy.check
         self._held.put(vip, {pair: None for pair, vacancy in vacant.items() if vacancy.is_held})
-        self._unchecked.put(vip, {pair: None for pair, vacancy in vacant.items() if vacancy == Vacancy()})
+        self._unchecked.put(vip, {pair: None for pair, vacancy in vacant.items() if vacancy.is_unchecked})
         self._stood_in.put(vip, dict.fromkeys(results))
         self._standing_in.put(vip, standing_in)
 
