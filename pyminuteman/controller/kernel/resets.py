@@ -43,8 +43,8 @@ _LOOK_SECONDS: Final = 0.2
 """A pause begins with more looks for answers, because those of distant ends come late."""
 _ROUND_TRIP_SECONDS: Final = 0.2
 """The round trip to a distant client."""
-_FIRST_ROUND_MAX_SECONDS: Final = 1.5
-"""Enough for thousands of clients. No other change reaches the kernel while the reconciler waits for a first round."""
+_FIRST_ROUND_MAX_SECONDS: Final = 3.0
+"""Enough for thousands of clients. A removed VIP keeps its address for this long at most, and refuses new ones."""
 _WAITING_MAX: Final = 100_000
 _TALLIES_KEPT: Final = 10_000
 _CAUSES_TOLD: Final = 3
@@ -57,6 +57,11 @@ class Tally(NamedTuple):
     service: ServiceKey
     backend: BackendKey
     connections: int
+
+
+def _services_of(connections: Iterable[Connection]) -> frozenset[ServiceKey]:
+    endpoints = {(connection.virtual, connection.virtual_port) for connection in connections}
+    return frozenset(ServiceKey.tcp(*endpoint) for endpoint in endpoints)
 
 
 class _End:
@@ -101,11 +106,9 @@ class Resets:
         self._is_complete = True
         self._waiting: list[Connection] = []
         self._in_progress = 0
-        self._services: frozenset[ServiceKey] = frozenset()
-        """Those whose clients may not have had their first round. The cuts of one service can fall into several syncs."""
+        self._first_rounds: dict[trio.Event, frozenset[ServiceKey]] = {}
+        """The services of each first round whose clients may still answer."""
         self._wake = trio.Event()
-        self._first_round = trio.Event()
-        """Set when the connections of the last :meth:`send` have had their first round."""
         self._is_ending = trio.Event()
         self._scopes: set[trio.CancelScope] = set()
         """Those of the rounds that are under way. Only their deadline ends them."""
@@ -115,8 +118,8 @@ class Resets:
         self._noted += connections
         self._is_complete &= is_complete
 
-    def send(self) -> frozenset[ServiceKey]:
-        """Reset the noted connections soon, now that they are cut. Return their services, and those of recent calls."""
+    def send(self) -> None:
+        """Reset the noted connections soon, now that they are cut."""
         connections, self._noted = self._noted, []
         if not self._is_complete:
             self._is_complete = True
@@ -130,9 +133,6 @@ class Resets:
                 Tally(trio.current_time(), ServiceKey.tcp(virtual, virtual_port), BackendKey(address, port), count)
             )
         self.reset(connections)
-        endpoints = {(connection.virtual, connection.virtual_port) for connection in connections}
-        self._services |= {ServiceKey.tcp(*endpoint) for endpoint in endpoints}
-        return self._services
 
     def reset(self, connections: list[Connection]) -> None:
         """Reset connections that are cut already."""
@@ -141,40 +141,49 @@ class Resets:
             self._tell(f"{len(connections) - room:,} connections that were cut get no reset, because there are too many")
             del connections[room:]
         if connections:
-            if not self._waiting:
-                self._first_round = trio.Event()
             self._waiting += connections
             self._wake.set()
 
-    async def wait_for_first_round(self) -> None:
-        """Wait until the clients of the last :meth:`send` have had time to answer. That usually takes a quarter of a second."""
-        with trio.move_on_after(_FIRST_ROUND_MAX_SECONDS):
-            await self._first_round.wait()
-            await trio.sleep(_ROUND_TRIP_SECONDS)
-        self._services = frozenset()
+    def needed_services(self) -> frozenset[ServiceKey]:
+        """Those from whose address resets are still to be sent. That usually lasts for a quarter of a second."""
+        return _services_of(self._waiting).union(*self._first_rounds.values())
 
-    async def run(self) -> None:
-        """Run until cancelled, and then finish by rule 4. Cancel it only when no sync is running."""
+    async def run(self, on_release: Callable[[], object] = lambda: None) -> None:
+        """Run until cancelled, and then finish by rule 4. Cancel it only when no sync is running.
+
+        ``on_release`` is called when :meth:`needed_services` may have lost some.
+        """
         self._is_ending = trio.Event()
         async with open_background() as nursery:
             try:
                 while True:
                     await self._wake.wait()
-                    self._start_waiting(nursery)
+                    self._start_waiting(nursery, on_release)
             finally:
                 self.send()
-                self._start_waiting(nursery)
+                self._start_waiting(nursery, on_release)
                 self._is_ending.set()
                 for scope in self._scopes:
                     scope.deadline = trio.current_time() + EXIT_SECONDS
 
-    def _start_waiting(self, nursery: trio.Nursery) -> None:
+    def _start_waiting(self, nursery: trio.Nursery, on_release: Callable[[], object]) -> None:
         connections, self._waiting, self._wake = self._waiting, [], trio.Event()
         if connections:
-            scope = trio.CancelScope(shield=True)
+            scope, first_round = trio.CancelScope(shield=True), trio.Event()
             self._scopes.add(scope)
+            self._first_rounds[first_round] = _services_of(connections)
             # In a task of their own, because the address of a removed VIP would not outlast the rounds of earlier ones.
-            nursery.start_soon(self._reset, connections, self._first_round, scope)
+            nursery.start_soon(self._reset, connections, first_round, scope)
+            nursery.start_soon(self._release, first_round, on_release)
+
+    async def _release(self, first_round: trio.Event, on_release: Callable[[], object]) -> None:
+        try:
+            with trio.move_on_after(_FIRST_ROUND_MAX_SECONDS):
+                await first_round.wait()
+                await trio.sleep(_ROUND_TRIP_SECONDS)
+        finally:
+            del self._first_rounds[first_round]
+        on_release()
 
     async def _reset(self, connections: Sequence[Connection], first_round: trio.Event, scope: trio.CancelScope) -> None:
         self._in_progress += len(connections)
@@ -189,8 +198,6 @@ class Resets:
         finally:
             self._scopes.remove(scope)
             self._in_progress -= len(connections)
-            if not self._in_progress and not self._waiting:
-                self._services = frozenset()
 
     async def _rounds(self, connections: Sequence[Connection], clients: _End, servers: _End, first_round: trio.Event) -> None:
         # A client that is still connecting would take our SYN for an answer. By the last round it has repeated its own.

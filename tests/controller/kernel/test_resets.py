@@ -77,8 +77,8 @@ async def test_a_first_round_does_not_wait_for_the_rounds_of_earlier_connections
         for _ in range(2):
             sender.note([CUT], is_complete=True)
             sender.send()
-            await sender.wait_for_first_round()
-        assert [*times, trio.current_time()] == pytest.approx([0.05, 0.3, 0.5])
+            await trio.sleep(0.25)
+        assert times == pytest.approx([0.05, 0.3])
 
 
 @on_virtual_clock
@@ -100,7 +100,8 @@ def test_an_incomplete_search_is_reported_once() -> None:
     told: list[str] = []
     sender = resets.Resets(told.append)
     sender.note([], is_complete=False)
-    assert sender.send() == sender.send() == frozenset()
+    sender.send()
+    sender.send()
     assert len(told) == 1
 
 
@@ -108,14 +109,14 @@ def test_an_incomplete_search_is_reported_once() -> None:
 async def test_a_later_sync_learns_of_the_services_whose_resets_are_under_way() -> None:
     """That sync may withdraw the address from which they are sent."""
     sender = resets.Resets(pytest.fail)
-    async with running(sender.run):
-        for wait in (sender.wait_for_first_round, partial(trio.sleep, 10)):
-            sender.note([CUT], is_complete=True)
-            sender.send()
-            await trio.sleep(0.05)
-            assert sender.send() == {ServiceKey.tcp("11.0.0.1", 80)}
-            await wait()
-            assert not sender.send()
+    released = []
+    async with running(partial(sender.run, lambda: released.append(sender.needed_services()))):
+        sender.note([CUT], is_complete=True)
+        sender.send()
+        for _ in range(2):
+            assert sender.needed_services() == {ServiceKey.tcp("11.0.0.1", 80)}
+            await trio.sleep(0.15)
+        assert released == [frozenset()]
 
 
 @on_virtual_clock

@@ -308,6 +308,28 @@ async def test_a_removal_without_a_drain_is_in_effect_only_after_its_cut(vips, w
         assert rig.kernel.weights() == weights
 
 
+@pytest.mark.parametrize(("round_seconds", "kept_seconds"), [(1, 1.25), (60, 3)])
+@on_virtual_clock
+async def test_a_removed_vip_keeps_its_address_for_its_resets_and_delays_no_other_change(round_seconds, kept_seconds):
+    async def slow_round(_work):
+        await trio.sleep(round_seconds)
+        return Knocks()
+
+    resets = Resets(lambda _text: None)
+    resets._in_thread = slow_round
+    async with reconciling(host=True, resets=resets, drain_seconds=0, max_loss_percent=100) as rig:
+        await rig.apply(vip(WEB, 1))
+        began = trio.current_time()
+        resets.note([Connection("TCP", "10.0.0.9", 4711, WEB.address, WEB.port, "10.0.0.1", 80, "ESTABLISHED", 0)], True)
+        rig.reconciler.want(rig.state(vip(API, 1)))
+        await trio.sleep(0.1)
+        assert rig.host.addresses == {WEB.address, API.address}
+        assert rig.kernel.weights(WEB) == {}  # an address is never without its service
+        await rig.reconciler.wait_in_effect()
+        assert trio.current_time() - began == pytest.approx(kept_seconds)
+        assert (rig.host.addresses, rig.kernel.weights(WEB)) == ({API.address}, None)
+
+
 @pytest.mark.parametrize("on_exit", ["keep", "drain", "flush"])
 @on_virtual_clock
 async def test_an_exit_sends_its_resets_while_the_vip_has_its_address(monkeypatch, on_exit) -> None:
