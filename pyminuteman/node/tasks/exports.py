@@ -86,6 +86,10 @@ class Exports:
                         await self._changed.wait()
                     self._look()
 
+    async def repair(self) -> None:
+        """Write the routes again, without asking any backend."""
+        await self._write()
+
     async def leave(self) -> None:
         """Withdraw all addresses for good, and give the routers a moment."""
         self._reviewing.cancel()
