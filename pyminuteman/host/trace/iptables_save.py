@@ -62,6 +62,8 @@ def _rule(chain: str, position: int, text: str, packets: int, chains: Mapping[st
                 yield Rule(chain, position, text, _ACTIONS[values[0]], tests, packets=packets)
             elif values[0] == "CT" and text.endswith(" --notrack"):
                 yield Rule(chain, position, text, "notrack", tests, packets=packets)
+            elif values[0] in {"NFQUEUE", "QUEUE"}:  # a program decides, and what it accepts skips the rest of the table
+                yield Rule(chain, position, text, "accept", (*tests, lambda _packet: None), packets=packets)
             return
         if option != "--comment" and not (option == "-m" and _UNDERSTOOD.issuperset(values)):
             tests.append(partial(_test, option, values, is_negated=is_negated))
@@ -111,27 +113,36 @@ def _has_flags(packet: Packet, text: str) -> bool:
     return packet.tcp_flags & mask == wanted
 
 
+def _has_conntrack_state(packet: Packet, text: str) -> bool:
+    states = text.lower().split(",")
+    if packet.state in states:
+        return True
+    if "snat" in states and packet.is_reply:
+        raise KeyError(text)  # we do not follow the table "nat", which may have masqueraded the connection
+    return False
+
+
 def _has_type(packet: Packet, address: str, text: str) -> bool:
     return ("LOCAL" if address in packet.local else "UNICAST") in text.split(",")
 
 
 _MATCHES: Final[Mapping[str, Callable[[Packet, str], bool]]] = {
-    "-s": lambda packet, text: _in_network(packet.address_of("source"), text),
-    "-d": lambda packet, text: _in_network(packet.address_of("destination"), text),
+    "-s": lambda packet, text: _in_network(packet.place_of("source").address, text),
+    "-d": lambda packet, text: _in_network(packet.place_of("destination").address, text),
     "-i": lambda packet, text: _is_device(packet.device_in, text),
     "-o": lambda packet, text: _is_device(packet.device_out, text),
     "-p": lambda packet, text: text in {packet.protocol, "all"},
     "-f": lambda _packet, _text: False,
     "--rt-type": lambda _packet, _text: False,  # our packets have no routing header
-    "--src-range": lambda packet, text: _in_range(packet.address_of("source"), text),
-    "--dst-range": lambda packet, text: _in_range(packet.address_of("destination"), text),
-    "--sport": lambda packet, text: _in_ports(packet.source.port, text),
-    "--sports": lambda packet, text: _in_ports(packet.source.port, text),
-    "--dport": lambda packet, text: _in_ports(packet.destination.port, text),
-    "--dports": lambda packet, text: _in_ports(packet.destination.port, text),
+    "--src-range": lambda packet, text: _in_range(packet.place_of("source").address, text),
+    "--dst-range": lambda packet, text: _in_range(packet.place_of("destination").address, text),
+    "--sport": lambda packet, text: _in_ports(packet.place_of("source").port, text),
+    "--sports": lambda packet, text: _in_ports(packet.place_of("source").port, text),
+    "--dport": lambda packet, text: _in_ports(packet.place_of("destination").port, text),
+    "--dports": lambda packet, text: _in_ports(packet.place_of("destination").port, text),
     "--tcp-flags": _has_flags,
     "--state": lambda packet, text: packet.state in text.lower().split(","),
-    "--ctstate": lambda packet, text: packet.state in text.lower().split(","),
+    "--ctstate": _has_conntrack_state,
     "--ctdir": lambda packet, text: packet.is_reply == (text == "REPLY"),
     "--ctorigdst": lambda packet, text: _in_network(packet.target.address, text),
     "--ctorigdstport": lambda packet, text: _in_ports(packet.target.port, text),

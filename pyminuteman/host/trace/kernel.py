@@ -91,9 +91,13 @@ def firewall(version: int) -> tuple[list[Table], list[str]]:
             failures.append(f"{tool.name}-save: {answer.error}")
         return iptables_save.parse_tables(answer.output, usual.name if tool.program == usual.program else tool.name, version)
 
-    with suppress(FileNotFoundError):  # the legacy tables are not loaded
+    try:
         if Path(f"/proc/thread-self/net/{family}_tables_names").read_text(encoding="ascii"):
             tables += read_iptables(legacy if legacy.program else usual)
+    except FileNotFoundError:
+        pass  # the legacy tables are not loaded
+    except PermissionError:  # a daemon that is not root can still read nftables
+        failures.append(f"only root may list the tables of {legacy.name}")
     if not _has_nftables():
         return tables, failures
     # nft cannot show the matches of iptables-nft, so those chains are read with their own tool.

@@ -72,6 +72,8 @@ def _rules(rule: Mapping[str, Any], sets: Sets) -> Iterator[Rule]:
             packets = what["packets"]
         elif kind not in _HARMLESS:
             tests.append(lambda _packet: None)
+            # With a queue, a program decides. What it accepts skips the rest of the base chain.
+            yield from with_verdict({"accept": None} if kind == "queue" else {})
 
 
 def _elements(right: Any, sets: Sets) -> Sequence[Any]:
@@ -84,6 +86,8 @@ def _test(left: Any, operator: str, right: Any, sets: Sets, packet: Packet) -> b
         value = _value(left, packet)
         if operator in {"<", ">", "<=", ">="}:
             return bool({"<": value < right, ">": value > right, "<=": value <= right, ">=": value >= right}[operator])
+        if packet.is_reply and isinstance(value, frozenset) and "snat" in str(right):
+            return None  # we do not follow the chains of NAT, which may have masqueraded the connection
         if operator == "in" and isinstance(value, frozenset):
             return bool(value & _flags(right))
         return _equals(value, right, sets) != (operator == "!=")
@@ -93,7 +97,7 @@ def _test(left: Any, operator: str, right: Any, sets: Sets, packet: Packet) -> b
         return None
 
 
-def _value(expression: Mapping[str, Any], packet: Packet) -> Any:
+def _value(expression: Mapping[str, Any], packet: Packet) -> Any:  # noqa: PLR0911 - one for each kind of expression
     ((kind, what),) = expression.items()
     network = "ip" if packet.version == 4 else "ip6"  # noqa: PLR2004 - IPv4
     if kind == "concat":
@@ -104,10 +108,10 @@ def _value(expression: Mapping[str, Any], packet: Packet) -> Any:
         if what["protocol"] in _HEADERS - {network, packet.protocol}:
             raise _OtherProtocol
         if what["field"] in {"saddr", "daddr"} and what["protocol"] != "ether":
-            return ip_address(packet.address_of("source" if what["field"] == "saddr" else "destination"))
+            return ip_address(packet.place_of("source" if what["field"] == "saddr" else "destination").address)
+        if what["field"] in {"sport", "dport"}:
+            return packet.place_of("source" if what["field"] == "sport" else "destination").port
         return {
-            "sport": packet.source.port,
-            "dport": packet.destination.port,
             "protocol": packet.protocol,
             "nexthdr": packet.protocol,
             "flags": packet.tcp_flags,

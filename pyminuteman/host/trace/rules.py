@@ -27,7 +27,7 @@ class Packet:
         device_in: Empty at a hook that has none; the same holds for ``device_out``.
         local: Those of its two addresses that are this host's.
         before: Only chains of a lower priority see the packet in this form.
-        is_of_any_client: The client's address is only an example, so a test of it has no known result.
+        is_of_any_client: The client's address and port are only examples, so a test of them has no known result.
         is_untracked: A rule has kept it out of conntrack.
     """
 
@@ -44,11 +44,11 @@ class Packet:
     is_of_any_client: bool = False
     is_untracked: bool = False
 
-    def address_of(self, end: Literal["source", "destination"]) -> str:
-        """The address of one end. Raises KeyError, as for any test that we cannot follow, if it stands for any client."""
+    def place_of(self, end: Literal["source", "destination"]) -> Endpoint:
+        """One end. Raises KeyError, as for any test that we cannot follow, if it stands for any client."""
         if self.is_of_any_client and self.is_reply == (end == "destination"):
             raise KeyError(end)
-        return self.source.address if end == "source" else self.destination.address
+        return self.source if end == "source" else self.destination
 
     @property
     def version(self) -> int:
