@@ -60,6 +60,7 @@ def options_of(config: Configuration) -> dict[str, Any]:
         "api_tcp": config.api.tcp,
         "dns_bind": config.names.dns_bind,
         "managed": config.ipvs.managed,
+        "exported": config.host.export,
         "tcp_timeout_seconds": config.ipvs.tcp_timeout_seconds,
         "namespaces": config.namespaces.directory,
     }

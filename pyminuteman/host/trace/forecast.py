@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
@@ -11,13 +11,16 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.trace import advice
 from pyminuteman.host.trace.legs import LOOPBACK, End, legs
+from pyminuteman.host.trace.outside import Way, drop_of_all_clients, way_from_routers
+from pyminuteman.host.trace.rules import Drop
 from pyminuteman.host.trace.station import Station
-from pyminuteman.ipvs import IPVSTable, IPVSUnavailableError, NotPermitted, Scope
+from pyminuteman.ipvs import ForwardingMethod, IPVSTable, IPVSUnavailableError, NotPermitted, Scope, ServiceKey
 
 _WHY: Final = (
     "packets from a container or another machine to a VIP pass through INPUT, and then through OUTPUT on their way to "
     "the backend. The replies pass through FORWARD or INPUT. To test this, run `minuteman trace VIP --from CONTAINER`"
 )
+_WHY_EXPORTED: Final = f"the daemon does not export an address while the firewall stops all its VIPs. All {_WHY}"
 _DEFAULT_NETWORK: Final = "198.18.0.0/15"
 _ELSEWHERE: Final = {4: "192.0.2.1", 6: "2001:db8::1"}
 """Addresses for documentation (RFC 5737 and 3849), which the default route leads to."""
@@ -38,24 +41,34 @@ class _Sample(NamedTuple):
 
 
 def check_firewall(
-    managed: Sequence[str], *, forward: bool, netns: str | None = None, floating: Sequence[str] = ()
+    managed: Sequence[str],
+    *,
+    forward: bool,
+    netns: str | None = None,
+    floating: Sequence[str] = (),
+    exported: Sequence[str] = (),
 ) -> Iterator[Finding]:
     """Report each rule or policy that is certain to drop VIP traffic.
 
-    ``forward`` says that this host serves other machines. At the ``floating`` addresses it always does.
+    ``forward`` says that this host serves other machines. At the ``floating`` and ``exported`` addresses it always does.
     """
     try:
         # Floating addresses come first, because of two findings with the same fix only the first is kept.
         samples = [sample._replace(is_floating=True) for sample in _samples(floating, netns)] if floating else []
         samples += [sample for sample in _samples(managed, netns) if sample.vip.address not in floating]
+        ways = _exported_ways(exported, netns) if exported else {}
     except NotPermitted:
         yield Finding("network.firewall", Severity.INFO, "the firewall cannot be read without CAP_NET_ADMIN", _WHY)
         return
     findings: dict[str, Finding] = {}
     for version in (4, 6):
-        if ours := [sample for sample in samples if ip_address(sample.vip.address).version == version]:
-            for finding in _check(Station("this host", netns, version), ours, forward=forward):
-                findings.setdefault(finding.fix or finding.what, finding)
+        ours = [sample for sample in samples if ip_address(sample.vip.address).version == version]
+        our_ways = {key: way for key, way in ways.items() if ip_address(key.address).version == version}
+        if not ours and not our_ways:
+            continue
+        host = Station("this host", netns, version)
+        for finding in (*_check_exported(host, our_ways), *_check(host, ours, forward=forward)):
+            findings.setdefault(finding.fix or finding.what, finding)
     what = "no rule or policy of the firewall is certain to drop VIP traffic"
     yield from findings.values() or [Finding("network.firewall", Severity.OK, what, _WHY)]
 
@@ -79,6 +92,31 @@ def _samples(managed: Sequence[str], netns: str | None) -> list[_Sample]:
     return [*samples.values()] or [
         _Sample(str(network), "tcp", Endpoint(str(network[-1]), _SERVER_PORT), None) for network in networks
     ]
+
+
+def _exported_ways(addresses: Sequence[str], netns: str | None) -> dict[ServiceKey, Way]:
+    ways = {}
+    with suppress(IPVSUnavailableError), IPVSTable(scope=Scope.services(()), netns=netns) as table:
+        for service, rows in table.snapshot().items():
+            used = [row for row in rows if row.weight]
+            if used and service.key.address in addresses:
+                is_routed = used[0].forward is not ForwardingMethod.MASQUERADE
+                ways[service.key] = way_from_routers([Endpoint(row.address, row.port) for row in used], is_routed=is_routed)
+    return ways
+
+
+def _check_exported(host: Station, ways: Mapping[ServiceKey, Way]) -> Iterator[Finding]:
+    for key, way in ways.items():
+        if drop := drop_of_all_clients(host, key, way):
+            network = str(ip_network(key.address))
+            what = _what(drop, "outside clients", network)
+            yield Finding("network.firewall", Severity.WARNING, what, _WHY_EXPORTED, host.command(advice.remedy(drop, network)))
+
+
+def _what(drop: Drop, who: str, network: str) -> str:
+    verb = "rejects" if drop.rule.action == "reject" else "drops"
+    traffic = "the replies to connections" if drop.packet.is_reply else "connections"
+    return f"the firewall {verb} {traffic} from {who} to VIPs in {network}: {advice.culprit(drop)}"
 
 
 def _clients(host: Station, *, forward: bool, floating: str | None = None) -> Iterator[tuple[str, End, Severity]]:
@@ -122,10 +160,6 @@ def _check(host: Station, samples: Sequence[_Sample], *, forward: bool) -> Itera
             for drop in host.certain_drops(packets):
                 if advice.owner(drop) == "minuteman":  # our own rules have their own check
                     continue
-                verb = "rejects" if drop.rule.action == "reject" else "drops"
-                traffic = (
-                    f"{'the replies to ' if drop.packet.is_reply else ''}connections from {who} to VIPs in {sample.network}"
-                )
                 fix = host.command(advice.remedy(drop, sample.network, backends))
-                what = f"the firewall {verb} {traffic}: {advice.culprit(drop)}"
+                what = _what(drop, who, sample.network)
                 yield Finding("network.firewall", Severity.INFO if _SOME_BACKENDS in fix else severity, what, _WHY, fix)
