@@ -25,7 +25,7 @@ from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.errors import MinutemanError
 from pyminuteman.health.checks import Check
 from pyminuteman.health.hysteresis import InvalidCheckError
-from pyminuteman.health.results import Result
+from pyminuteman.health.results import Result, blames_the_server
 from pyminuteman.health.running.attempts import Attempt
 from pyminuteman.health.running.changes import Changes
 from pyminuteman.health.running.connections import Connections, FirstPasses, News, Routine
@@ -53,6 +53,8 @@ class Monitor[K: Hashable]:
         """Gives what is run in place of a check. It is internal: a node whose kernel is a double sets it."""
         self.substitutes: Callable[[], bool] = lambda: False
         """Internal too: whether ``substitute`` must be asked before each run, so that the thread cannot make the checks."""
+        self.on_other_failure: Callable[[], object] = lambda: None
+        """Internal too: called when a check that stays failed begins or ceases to get a 5xx, which is no change of health."""
         self._home = HomeLoop("monitor", MinutemanError)
         self._has_stopped = False
         self._nursery = nursery
@@ -446,6 +448,8 @@ class Monitor[K: Hashable]:
             self._unconfirmed -= state.confirmed - before.confirmed
             for reader in self._readers.copy():  # any thread may close one
                 counts["coalesced"] += not reader.put(watched.key, watched.health)
+        elif not state.healthy and blames_the_server(last.reason) != blames_the_server(before.reason):
+            self.on_other_failure()
 
 
 @asynccontextmanager

@@ -9,6 +9,7 @@ from typing import Final
 NOT_MADE: Final = "the check could not be made"
 """How the reason begins when the fault is this host's, not the backend's."""
 _ANSWERED: Final = re.compile(r"\S+: answered \d{3}")
+_SERVER_ERROR: Final = re.compile(r"\S+: answered 5\d\d(?:$|;)")
 _WRONG_REQUEST: Final = re.compile(r"\S+: answered (?!429)[34]\d\d(?:$|;|, a redirect)")
 """A 3xx or a 4xx is about the request (RFC 9110, 15.4 and 15.5). But 429 is about the server's load (RFC 6585, 4)."""
 
@@ -51,6 +52,11 @@ def is_refusal(reason: str) -> bool:
 def has_http_status(reason: str) -> bool:
     """Whether the reason of a failure shows that an HTTP check has reached its server."""
     return _ANSWERED.match(reason) is not None
+
+
+def blames_the_server(reason: str) -> bool:
+    """Whether a server has answered an HTTP check with a 5xx, which says that it cannot serve (RFC 9110, 15.6)."""
+    return _SERVER_ERROR.match(reason) is not None
 
 
 def blames_the_check(reason: str) -> bool:

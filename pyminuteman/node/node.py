@@ -216,7 +216,8 @@ class Node(Handle):
         """Take a node, or a backend, out of service on all hosts. Its open connections continue.
 
         The floating addresses of a drained node move to another node, if one can take them. That does cut the open connections
-        of outside clients.
+        of outside clients. So does ``host.drain_export``, which withdraws the node's exported addresses even if no other node
+        has them: see ``exports`` and ``drainable_exports`` in :meth:`members`.
 
         Args:
             node: Name, label or id.

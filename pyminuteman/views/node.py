@@ -186,6 +186,7 @@ def members_view(observation: Observation) -> schema.Members:
 def _member(observation: Observation, record: Record, status: MemberStatus, since: Since, index: _MemberIndex) -> schema.Member:
     drain = observation.node_drains.get(record.id)
     neighbours = observation.neighbours if record.id == observation.me.id else record.neighbours
+    exported = observation.exported.get(record.id, {})
     return schema.Member(
         id=str(record.id),
         name=record.name,
@@ -206,6 +207,8 @@ def _member(observation: Observation, record: Record, status: MemberStatus, sinc
         release=record.release,
         undrained_ports=observation.undrained_ports.get(record.id, b"").decode(errors="replace").split(),
         drainable_ports=observation.drainable_ports.get(record.id, b"").decode(errors="replace").split(),
+        exports=list(exported),
+        drainable_exports=[address for address, is_drainable in exported.items() if is_drainable],
     )
 
 

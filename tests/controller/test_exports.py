@@ -9,7 +9,7 @@ import pytest
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller import exports as rules
 from pyminuteman.controller.exports import Answer, Export, ExportVerdict, Question, ServiceInUse
-from pyminuteman.ipvs import ServiceKey
+from pyminuteman.ipvs import Counters, ServiceKey, Snapshot
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 from pyminuteman.vips.resolution import Adjustments, Reach
@@ -107,8 +107,74 @@ def test_a_backup_and_the_last_drained_backends_are_asked_last(drained: list[str
     table = DesiredTable()
     table.replace(Claim(VIP.tcp(address, 80, backends)) for address in (ADDRESS, "192.0.2.101"))
     table.adjust(Adjustments(drained=frozenset((None, BackendKey(address, 8080)) for address in drained)))
-    spares = rules.spare_backends(table.refresh(lambda _host: Reach.UP).resolutions.values(), [ADDRESS])
-    assert list(spares) == [WEB.service]
-    assert [question.backend.address for question in spares[WEB.service]] == spare.split()
-    first, *others = export().questions([ServiceInUse((ROUTED,), spares=spares[WEB.service])])
-    assert (first, set(others)) == (ROUTED, set(spares[WEB.service]))
+    resolutions = rules.resolutions_at([ADDRESS], table.refresh(lambda _host: Reach.UP).resolutions.values())
+    assert list(resolutions) == [WEB.service]
+    kernel = Snapshot.of(dict(resolutions[WEB.service].services))
+    spares = rules.service_in_use(WEB.service, kernel, resolutions[WEB.service]).spares
+    assert [question.backend.address for question in spares] == spare.split()
+    first, *others = export().questions([ServiceInUse((ROUTED,), spares=spares)])
+    assert (first, set(others)) == (ROUTED, set(spares))
+    assert rules.service_in_use(WEB.service, kernel, None) == ServiceInUse(() if drained else (WEB,))
+
+
+def test_a_blocked_service_keeps_no_address_and_takes_none_from_another() -> None:
+    blocked = {WEB.service: "dropped"}
+    assert rules.past_firewall([working(WEB), working()], blocked) == ([working()], "dropped")
+    assert rules.past_firewall([working(WEB), working(DNS)], blocked) == ([working(DNS)], "")
+
+
+@pytest.mark.parametrize(
+    ("has_plain_check", "at_first", "is_isolated", "verdict"),
+    [
+        pytest.param(False, Answer.ACCEPTS, False, rules.EXPORTED, id="a firewall begins to drop TCP"),
+        pytest.param(False, Answer.ACCEPTS, True, rules.NO_ANSWER, id="cut off"),
+        pytest.param(False, Answer.SILENT, True, rules.EXPORTED, id="always silent, and the other nodes have died"),
+        pytest.param(True, Answer.ACCEPTS, False, rules.NO_ANSWER, id="the plain check no longer gets through"),
+        pytest.param(True, Answer.SILENT, False, rules.EXPORTED, id="it never did"),
+    ],
+)
+def test_udp_servers_fall_silent(at_first: Answer, verdict: ExportVerdict, *, has_plain_check: bool, is_isolated: bool) -> None:
+    address, services = export(), [ServiceInUse((DNS,), has_plain_check=has_plain_check)]
+    address.follow(address.judge(services, {DNS: at_first}), began=0, now=0)
+    address.begin(1, is_isolated=is_isolated)
+    assert (address.routine_question(services) == DNS) == (verdict == rules.NO_ANSWER)
+    address.take_routine_answer(DNS, Answer.SILENT, services)
+    assert address.judge(services, dict.fromkeys(address.questions(services), Answer.SILENT)) == verdict
+
+
+def test_an_isolated_node_does_not_begin_to_export_for_silent_servers() -> None:
+    address = export()
+    address.begin(0, is_isolated=True)
+    assert address.judge([working(DNS)], {DNS: Answer.SILENT}) == rules.NO_ANSWER
+
+
+@pytest.mark.parametrize(
+    ("service", "before", "after", "seconds", "verdict"),
+    [
+        pytest.param(working(DNS), (9, 9), (20, 9), 2, rules.NO_ANSWER, id="clients get nothing any more"),
+        pytest.param(working(DNS), (9, 9), (10, 9), 2, rules.EXPORTED, id="idle"),
+        pytest.param(working(DNS), (9, 0), (20, 0), 2, rules.EXPORTED, id="it never replies"),
+        pytest.param(failing(DNS), (9, 9), (20, 20), 2, rules.EXPORTED, id="clients are served"),
+        pytest.param(failing(DNS), (9, 9), (20, 20), 60, rules.NO_ANSWER, id="they were at some time"),
+    ],
+)
+def test_the_replies_to_clients_are_answers(
+    service: ServiceInUse, before: tuple[int, int], after: tuple[int, int], seconds: float, verdict: ExportVerdict
+) -> None:
+    address = export(was_exported=True)
+    address.begin(0, is_isolated=True)
+    for now, (sent, replies) in (0, before), (seconds, after):
+        address.replies.follow({DNS.service: Counters(in_packets=sent, out_packets=replies)}, now)
+    assert address.judge([service], {DNS: Answer.SILENT}) == verdict
+
+
+def test_a_route_waits_for_the_first_result_but_not_for_ever() -> None:
+    address = export()
+    for now in 0, 9:
+        address.begin(now, is_isolated=False)
+        assert address.judge([working(WEB)], {WEB: Answer.UNCHECKED}) == rules.STARTING
+        assert address.waits_for_checks
+    address.begin(11, is_isolated=False)
+    assert not address.waits_for_checks
+    assert address.judge([working(WEB)], {WEB: Answer.NOT_READY}) == rules.NOT_READY
+    assert address.waits_for_checks

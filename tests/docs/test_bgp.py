@@ -63,6 +63,23 @@ def test_a_wrong_check_withdraws_nothing_and_stopped_backends_do(site: BGPSite) 
     site.define()
 
 
+def test_a_5xx_keeps_a_route_and_brings_none(site: BGPSite) -> None:
+    site.status = 503
+    # Other nodes do not repeat this check, so they have only the first node's results.
+    site.define('check = { kind = "http", host = "shop.test", interval = "0.5s" }', nodes=[0])
+    site.wait(lambda: all(site.fails_open(node) for node in NODES))
+    site.stays_announced(seconds=2)
+    site.stop_server()
+    site.wait_announced([])
+    with site.watching_routes(2) as changes:
+        site.start_server()
+        site.wait(lambda: all(site.states(node) == {"not_ready"} for node in NODES))
+    assert changes == []
+    site.status = 404
+    site.wait_announced(NODES)
+    site.define()
+
+
 def test_a_node_that_loses_its_private_network_withdraws(site: BGPSite) -> None:
     site.cluster.namespaces.take_down([2])
     site.wait_announced([0, 1])
@@ -74,6 +91,7 @@ def test_a_node_that_loses_its_private_network_withdraws(site: BGPSite) -> None:
 def test_a_drain_withdraws_only_where_that_was_chosen(site: BGPSite) -> None:
     site.edit(1, "drain_export = true", "drain_export = false")
     site.cluster.post(1, "/v1/reload")
+    site.wait(lambda: [len(row["drainable_exports"]) for row in site.cluster.ask(0, "/v1/members")["members"]] == [2, 0, 2])
     for node in 1, 2:
         site.minuteman(0, "drain", "node", f"n{node}", "--yes", "--wait", "30s", "--socket", str(site.cluster.socket(0)))
     assert (site.states(1), site.states(2)) == ({"exported"}, {"drained"})

@@ -278,6 +278,8 @@ def test_members_view() -> None:
         "release": "0.11.0",
         "undrained_ports": [],
         "drainable_ports": [],
+        "exports": [],
+        "drainable_exports": [],
     }
     assert other["release"] == "0.10.0"
     assert (dead["status"], dead["since"], dead["backends"]) == ("down", "2026-11-28T04:17:55.123Z", 1)

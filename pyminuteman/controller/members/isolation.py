@@ -39,6 +39,7 @@ def isolation(
     now: float,
     wall: float = inf,
     restarting: Container[NodeId] = (),
+    grace_seconds: float = GRACE_SECONDS,
 ) -> str:
     """The likely reason for this node's isolation; empty if it is not isolated, or only briefly.
 
@@ -47,7 +48,7 @@ def isolation(
     """
     if any(member.status in _HEARD for member in members):
         return ""
-    if now - max([started_at, *(member.since for member in members)]) < GRACE_SECONDS:
+    if now - max([started_at, *(member.since for member in members)]) < grace_seconds:
         return ""
     # A member that was already away when this node started may as well be behind a new firewall.
     stopped_at = (member.since for member in members if member.record.id in restarting)

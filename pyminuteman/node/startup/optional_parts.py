@@ -85,7 +85,14 @@ async def export_addresses(parts: Parts, lets_go: Callable[[], bool], stack: Asy
         return
     from pyminuteman.node.tasks.exports import Exports
 
-    exports = Exports(runner, addresses, left, lambda: parts.configurator.config.host.drain_export)
+    exports = Exports(
+        runner,
+        addresses,
+        left,
+        drains=lambda: parts.configurator.config.host.drain_export,
+        is_isolated=parts.status.hears_nobody,
+    )
+    runner.controller.export_entries = exports.entries
     runner.controller.holds_up_drain = exports.holds_up_drain
     parts.status.exports = exports.status
     parts.status.reporters.append(exports.problems)

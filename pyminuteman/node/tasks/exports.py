@@ -1,30 +1,37 @@
 """Keeps the routes of ``host.export`` by the rules of :mod:`pyminuteman.controller.exports`.
 
 A review follows each change of the services at those addresses, and of this node's drain. It is repeated after a second while
-something is in doubt. Otherwise only an audit looks at the host's settings, and repairs the routes.
+something is in doubt. Otherwise an audit asks one backend, looks at the host's settings and firewall, and repairs the routes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from random import Random
 from typing import Final, NamedTuple, NoReturn
 
 import trio
 
 from pyminuteman.controller import exports as rules
-from pyminuteman.controller.exports import Export, ExportState, ExportVerdict, ServiceInUse
+from pyminuteman.controller.exports import Answer, Export, ExportState, ExportVerdict, Question, ServiceInUse
 from pyminuteman.controller.loop import NodeRunner
+from pyminuteman.controller.operators.drain_reports import export_entries
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.exported_routes import read_exported, write_exported
 from pyminuteman.host.floating.forwarding import MAKES_A_ROUTER, why_not_forwarding
 from pyminuteman.host.interfaces.links import Links
-from pyminuteman.ipvs import ServiceKey
-from pyminuteman.node.tasks.export_probes import ask_in_turn
+from pyminuteman.host.trace.outside import Way, way_from_routers
+from pyminuteman.ipvs import Protocol, ServiceKey
+from pyminuteman.node.tasks.export_checks import look_up
+from pyminuteman.node.tasks.export_firewall import ExportFirewall
+from pyminuteman.node.tasks.export_probes import ask_backend, ask_by_tcp, ask_in_turn, ask_readiness
+from pyminuteman.vips.resolution import Resolution
 
 _DOUBT_SECONDS: Final = 1.0
-_AUDIT_SECONDS: Final = 10.0
+_AUDIT_SECONDS: Final = 5.0
+"""With two rounds of questions after it, a host that has lost its backends withdraws within 15 s."""
 _REST_SECONDS: Final = 0.1
 """A look at the services reads all VIPs, so a busy control loop does not cause one for each of its rounds."""
 _LEAVE_SECONDS: Final = 1.0
@@ -36,13 +43,21 @@ class _Inputs(NamedTuple):
 
     services: dict[str, list[ServiceInUse]] | None
     is_drained: bool
+    is_isolated: bool = False
 
 
 class Exports:
     """The exported addresses of a node. ``drains`` returns whether its drain withdraws them. For use in its trio loop."""
 
-    def __init__(self, runner: NodeRunner, addresses: Sequence[str], left: frozenset[str], drains: Callable[[], bool]) -> None:
-        self._runner, self._drains = runner, drains
+    def __init__(
+        self,
+        runner: NodeRunner,
+        addresses: Sequence[str],
+        left: frozenset[str],
+        drains: Callable[[], bool],
+        is_isolated: Callable[[], bool],
+    ) -> None:
+        self._runner, self._drains, self._is_isolated = runner, drains, is_isolated
         self._reconciler = runner.reconcilers[""]
         rng = Random()  # noqa: S311 - it only spreads the questions
         self._exports = {address: Export(address, rng, was_exported=address in left) for address in addresses}
@@ -50,6 +65,8 @@ class Exports:
         """What is true of the kernel's routes. A verdict is shown only once it has been written."""
         self._keys: tuple[frozenset[ServiceKey] | None, dict[str, list[ServiceKey]]] = None, {}
         self._inputs = _Inputs(None, is_drained=False)
+        self._resolutions: dict[ServiceKey, Resolution] = {}
+        self._firewall = ExportFirewall(self._wake)
         self._changed = trio.Event()
         self._reviewing = trio.CancelScope()
         self._writing = trio.Lock()
@@ -66,6 +83,14 @@ class Exports:
         for address, verdict in self._shown.items():
             if verdict.state.is_fault and verdict.state is not ExportState.ERROR:
                 yield "host", _sentence(address, verdict)
+        for key, cause in self._firewall.confirmed.items():
+            if self._shown[key.address] == rules.EXPORTED:
+                yield "host", f"{key.address} is exported for its other VIPs, but {cause}"
+
+    def entries(self) -> dict[str, bytes]:
+        """The entries that tell the other nodes which addresses this one exports."""
+        exported = [address for address, verdict in self._shown.items() if verdict == rules.EXPORTED]
+        return export_entries(exported, are_drainable=self._drains())
 
     def holds_up_drain(self) -> bool:
         return self._drains() and rules.EXPORTED in self._shown.values()
@@ -77,6 +102,7 @@ class Exports:
             await self._runner.ready.wait()
             self._look()
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._firewall.run)
                 nursery.start_soon(self._watch, self._reconciler.wait_synced)
                 nursery.start_soon(self._watch, self._runner.wait_refreshed)  # a drain need not change the table
                 while True:
@@ -109,9 +135,12 @@ class Exports:
 
     def _look(self) -> None:
         is_drained = self._drains() and self._runner.store.me in self._runner.controller.overrides.node_drains
-        before, self._inputs = self._inputs, _Inputs(self._services(), is_drained)
+        before, self._inputs = self._inputs, _Inputs(self._services(), is_drained, self._is_isolated())
         if before != self._inputs:
-            self._changed.set()
+            self._wake()
+
+    def _wake(self) -> None:
+        self._changed.set()
 
     def _services(self) -> dict[str, list[ServiceInUse]] | None:
         reconciler = self._reconciler
@@ -122,36 +151,76 @@ class Exports:
             for key in reconciler.served:
                 if key.address in self._exports:
                     self._keys[1][key.address].append(key)
-        resolutions = self._runner.state.resolutions.values()
-        failing, spares = rules.failing_open(resolutions), rules.spare_backends(resolutions, self._exports)
+        self._resolutions = rules.resolutions_at(self._exports, self._runner.state.resolutions.values())
         return {
-            address: rules.services_in_use(keys, reconciler.table, failing, spares) for address, keys in self._keys[1].items()
+            address: [rules.service_in_use(key, reconciler.table, self._resolutions.get(key)) for key in keys]
+            for address, keys in self._keys[1].items()
         }
 
     async def _review(self) -> bool:
         """Decide on all addresses, and write their routes. Return whether to do so again soon."""
-        (services, is_drained), began = self._inputs, trio.current_time()
+        services, is_drained, is_isolated = self._inputs
         doubts: list[bool] = []
+        if services is not None and not is_drained:
+            self._firewall.review(_ways(chain.from_iterable(services.values())))
 
         async def review(export: Export, own: Sequence[ServiceInUse]) -> None:
-            questions = export.questions(own)
-            verdict = export.judge(own, await ask_in_turn(questions) if questions else {})
-            if verdict == rules.EXPORTED:
-                forwards = not all(question.is_routed for service in own for question in service.backends + service.spares)
-                verdict = await trio.to_thread.run_sync(partial(_verdict_of_host, export.address, forwards=forwards))
-            elif questions and not self._has_only(export.address, own):
+            if not export.is_exported:
+                await self._firewall.wait_read()
+            began = trio.current_time()
+            export.begin(began, is_isolated=is_isolated)
+            passing, cause = rules.past_firewall(
+                own, self._firewall.confirmed if export.is_exported else self._firewall.blocked
+            )
+            verdict = ExportVerdict(ExportState.FIREWALL, cause) if cause else await self._judge(export, passing)
+            if verdict == rules.NO_ANSWER and not self._has_only(export.address, own):
                 verdict = None  # the silence was that of former backends, and the next review follows at once
             export.follow(verdict, began=began, now=trio.current_time())
-            doubts.append(bool(questions) or export.is_waiting)
+            doubts.append(bool(cause or export.questions(passing)) or export.is_waiting)
+            doubts.append(is_isolated and bool(_without_handshake(passing)))  # only the counters may show a fault
 
         async with trio.open_nursery() as nursery:
             for address, export in self._exports.items():
                 if is_drained:
-                    export.follow(rules.DRAINED, began=began, now=began)
+                    export.follow(rules.DRAINED, began=trio.current_time(), now=trio.current_time())
                 elif services is not None:
                     nursery.start_soon(review, export, services[address])
         await self._write()
-        return any(doubts)
+        if is_drained:
+            return False
+        return any(doubts) or self._firewall.blocked != self._firewall.confirmed
+
+    async def _judge(self, export: Export, services: Sequence[ServiceInUse]) -> ExportVerdict | None:
+        questions, answers = export.questions(services), {}
+        await self._count_replies(export, services)
+        if questions:
+            answers = await ask_in_turn(questions, partial(self._ask, export, services))
+        elif routine := export.routine_question(services):
+            export.take_routine_answer(routine, await ask_by_tcp(routine), services)
+        if Answer.SILENT in answers.values():
+            await self._count_replies(export, services)
+        verdict = export.judge(services, answers)
+        if verdict != rules.EXPORTED:
+            return verdict
+        forwards = not all(question.is_routed for service in services for question in service.backends + service.spares)
+        return await trio.to_thread.run_sync(partial(_verdict_of_host, export.address, forwards=forwards))
+
+    async def _ask(self, export: Export, services: Sequence[ServiceInUse], question: Question) -> Answer:
+        checked = look_up(question, self._resolutions.get(question.service), self._runner.controller.steering)
+        answer = await ask_backend(question, checked.proof)
+        if export.is_exported:
+            return answer  # a check may be wrong, so it takes no route away
+        if not export.shows_that_it_works(question, answer, services):
+            return answer
+        objection = await ask_readiness(checked)
+        if objection is Answer.UNCHECKED and not export.waits_for_checks:
+            return answer
+        return objection or answer
+
+    async def _count_replies(self, export: Export, services: Sequence[ServiceInUse]) -> None:
+        keys = _without_handshake(services)
+        found = await self._reconciler.packed_statistics(keys) if keys else {}
+        export.replies.follow({key: service.counters for key, service in found.items()}, trio.current_time())
 
     def _has_only(self, address: str, asked: Sequence[ServiceInUse]) -> bool:
         """Whether no backend has come into use at an address since these services were read."""
@@ -174,9 +243,25 @@ class Exports:
 
     def _show(self, address: str, verdict: ExportVerdict) -> None:
         if verdict != self._shown[address]:
+            if rules.EXPORTED in {verdict, self._shown[address]}:
+                self._runner.publish()
             self._shown[address] = verdict
             data = {"address": address, "export": verdict.state.value}
             self._runner.events.emit("host", _sentence(address, verdict), data)
+
+
+def _ways(services: Iterable[ServiceInUse]) -> dict[ServiceKey, Way]:
+    ways = {}
+    for serving in filter(None, (service.serving for service in services)):
+        backends = [question.backend for question in serving]
+        ways[serving[0].service] = way_from_routers(backends, is_routed=serving[0].is_routed)
+    return ways
+
+
+def _without_handshake(services: Iterable[ServiceInUse]) -> list[ServiceKey]:
+    """The services whose servers need not answer our questions, and whose replies pass this host."""
+    firsts = [service.backends[0] for service in services if service.backends]
+    return [first.service for first in firsts if first.service.protocol is not Protocol.TCP and not first.is_routed]
 
 
 def _sentence(address: str, verdict: ExportVerdict) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from types import SimpleNamespace
 from typing import Any
@@ -14,9 +13,11 @@ from pyminuteman.controller import exports as rules
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.exports import Answer, ExportState, Question
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.ipvs import Destination, ForwardingMethod, Snapshot
+from pyminuteman.ipvs import Destination, ForwardingMethod, ServiceKey, Snapshot
 from pyminuteman.node.startup.optional_parts import holding
+from pyminuteman.node.tasks import export_firewall
 from pyminuteman.node.tasks import exports as task
+from pyminuteman.node.tasks.export_checks import Checked
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Adjustments, Conditions, Reach, resolve
@@ -33,7 +34,7 @@ class Rig:
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.ready, self._round, self.events = trio.Event(), trio.Event(), EventLog()
         self.reconcilers, self.store = {"": self}, SimpleNamespace(me="me")
-        self.controller = SimpleNamespace(overrides=SimpleNamespace(node_drains=set()))
+        self.controller = SimpleNamespace(overrides=SimpleNamespace(node_drains=set()), steering=None)
         self.status, self.state = SimpleNamespace(last_sync_at=None), SimpleNamespace(resolutions={})
         self.routes: frozenset[str] = frozenset()
         self.writes: list[frozenset[str]] = []
@@ -42,12 +43,19 @@ class Rig:
         self.drains = self.lets_go = self.refuses = False
         patch.setattr(task, "write_exported", self._write)
         patch.setattr(task, "read_exported", lambda: self.routes)
-        patch.setattr(task, "ask_in_turn", self._ask)
+        self.routine_questions = self.readings = self.ruleset = 0
+        self.blocked: dict[ServiceKey, str] = {}
+        self.by_result: Answer | None = None
+        patch.setattr(task, "ask_backend", self._ask)
+        patch.setattr(task, "ask_by_tcp", self._ask_routinely)
+        patch.setattr(task, "look_up", lambda *_: Checked(by_result=self.by_result))
+        patch.setattr(export_firewall, "RulesetWatch", lambda _: SimpleNamespace(fingerprint=lambda: self.ruleset, close=list))
+        patch.setattr(export_firewall, "closed_services", self._read_firewall)
         patch.setattr(task, "_verdict_of_host", self._of_host)
 
     def running(self) -> AbstractAsyncContextManager[None]:
         runner: Any = self
-        self.exports = task.Exports(runner, [ADDRESS], self.routes, lambda: self.drains)
+        self.exports = task.Exports(runner, [ADDRESS], self.routes, lambda: self.drains, lambda: False)
         return holding(self.exports, lambda: self.lets_go)
 
     async def wait_synced(self) -> None:
@@ -76,11 +84,25 @@ class Rig:
         self.routes = addresses
         self.writes.append(addresses)
 
-    async def _ask(self, questions: Sequence[Question]) -> dict[Question, Answer]:
+    def publish(self) -> None:
+        self.published = self.routes
+
+    def _read_firewall(self, _ways: object) -> dict[ServiceKey, str]:
+        self.readings += 1
+        return dict(self.blocked)
+
+    async def _ask(self, _question: Question, _check: object) -> Answer:
         self.asked += 1
-        answers = dict.fromkeys(questions, self.answer)
+        return await self._answer()
+
+    async def _ask_routinely(self, _question: Question) -> Answer:
+        self.routine_questions += 1
+        return await self._answer()
+
+    async def _answer(self) -> Answer:
+        answer = self.answer
         await trio.sleep(self.asking_seconds)
-        return answers
+        return answer
 
     def _of_host(self, _address: str, *, forwards: bool) -> rules.ExportVerdict:
         self.needs_forwarding = forwards
@@ -108,7 +130,8 @@ async def test_a_booted_host_exports_once_it_can_serve_and_is_then_quiet(rig: Ri
         for _ in range(300):
             await rig.sync()
         assert rig.asked == 0
-        assert len(rig.writes) <= 7, "only audits"
+        assert rig.routine_questions <= len(rig.writes) <= 13, "only audits"
+        assert rig.readings == 1
 
 
 @on_virtual_clock
@@ -142,6 +165,8 @@ async def test_a_drain_withdraws_at_once_if_that_was_chosen(rig: Rig, *, drains:
     rig.drains = drains
     async with rig.running():
         await rig.sync()
+        assert rig.published == {ADDRESS}
+        assert rig.exports.entries() == {f"draining/export/{ADDRESS}": b"drainable" if drains else b""}
         rig.controller.overrides.node_drains.add("me")
         assert rig.exports.holds_up_drain() == drains
         await rig.sync()
@@ -190,3 +215,41 @@ async def test_only_a_masqueraded_vip_needs_forwarding(rig: Rig, forward: Forwar
     async with rig.running():
         await rig.sync(VIP(WEB.key, (Backend("10.0.0.5", 80),), VIPSettings(forward=forward)))
         assert rig.needs_forwarding is (forward is ForwardingMethod.MASQUERADE)
+
+
+@pytest.mark.parametrize(("seconds", "stays"), [(2, True), (10, False)])
+@on_virtual_clock
+async def test_a_lost_way_is_found_although_no_check_fails(rig: Rig, seconds: float, *, stays: bool) -> None:
+    async with rig.running():
+        await rig.sync()
+        await trio.sleep(4)
+        rig.answer, rig.asking_seconds = Answer.SILENT, 1.5
+        await trio.sleep(seconds)
+        rig.answer = Answer.ACCEPTS
+        await trio.sleep(5)
+        assert (all(rig.writes), rig.routes) == (stays, {ADDRESS})
+
+
+@on_virtual_clock
+async def test_a_result_that_never_comes_holds_the_route_up_only_for_a_while(rig: Rig) -> None:
+    rig.by_result = Answer.UNCHECKED
+    async with rig.running():
+        await rig.sync()
+        await trio.sleep(8)
+        assert rig.shown is ExportState.STARTING
+        await trio.sleep(4)
+        assert rig.routes == {ADDRESS}
+
+
+@pytest.mark.parametrize(("seconds", "stays"), [(2, True), (10, False)])
+@on_virtual_clock
+async def test_only_a_drop_that_lasts_takes_the_route(rig: Rig, seconds: float, *, stays: bool) -> None:
+    async with rig.running():
+        await rig.sync()
+        await trio.sleep(4)
+        rig.ruleset, rig.blocked = 1, {ServiceKey.tcp(ADDRESS, 80): "the firewall drops it"}
+        await trio.sleep(seconds)
+        assert rig.shown is (ExportState.EXPORTED if stays else ExportState.FIREWALL)
+        rig.ruleset, rig.blocked = 2, {}
+        await trio.sleep(1.5)
+        assert (all(rig.writes), rig.routes) == (stays, {ADDRESS})

@@ -56,6 +56,7 @@ class BGPSite:
         for family in "ipv4", "ipv6":  # by addresses and ports. Policy 1 would take the hash that the client's socket has
             self._set(ROUTER, f"{family}/fib_multipath_hash_fields", 0x37)
             self._set(ROUTER, f"{family}/fib_multipath_hash_policy", 3)
+        self.status = 200
         self.start_server()
 
     # The network
@@ -139,14 +140,14 @@ class BGPSite:
         assert old in path.read_text()
         path.write_text(path.read_text().replace(old, new))
 
-    def define(self, more: str = "") -> None:
+    def define(self, more: str = "", nodes: Collection[int] = NODES) -> None:
         servers = str(self._namespaces.address(SERVER)), str(self._namespaces.address6(SERVER))
         vips = [
             f'[[vip]]\nlisten = "tcp://{format_endpoint(address, 80)}"\nbackend = ["{format_endpoint(server, PORT)}"]\n{more}\n'
             for address, server in zip(ADDRESSES, servers, strict=True)
         ]
         for node in NODES:
-            self.cluster.say(node, "".join(vips))
+            self.cluster.say(node, "".join(vips) if node in nodes else "# none")
 
     def stop(self, node: int, number: int) -> None:
         self.cluster.signal(node, number)
@@ -174,7 +175,7 @@ class BGPSite:
     # Traffic
 
     def start_server(self) -> None:
-        """It answers with the address of the node through which the connection has come."""
+        """It answers with :attr:`status`, and the address of the node through which the connection has come."""
         with self._namespaces.inside(SERVER):
             self._server = server = socket.create_server(("::", PORT), family=socket.AF_INET6, dualstack_ipv6=True)
 
@@ -183,7 +184,7 @@ class BGPSite:
                 with contextlib.suppress(OSError):
                     connection, peer = server.accept()
                     with connection:
-                        connection.send(peer[0].encode())
+                        connection.send(f"HTTP/1.0 {self.status} X\r\n\r\n{peer[0]}".encode())
 
         threading.Thread(target=serve, daemon=True).start()
 
