@@ -38,6 +38,8 @@ _FIRST_RESULT_SECONDS: Final = 10.0
 """How long a route waits for the result of a check. The node that should make it may be away."""
 _RECENT_SECONDS: Final = 4.5
 """Two readings of the counters that are further apart do not show that the replies still come. A round of questions fits."""
+_COUNTING_SECONDS: Final = 2.5
+"""The kernel adds its counters up every two seconds (ip_vs_est.c), so a shorter time may show no replies although they come."""
 _UNANSWERED_MIN: Final = 5
 """A working server ignores a datagram now and then."""
 
@@ -206,7 +208,7 @@ class Replies:
         self._counters, self._read_at = counters, now
 
     def have_come(self, key: ServiceKey, *, since: float) -> bool:
-        return self._replied_at.get(key, -inf) >= since
+        return key in self._replied_at and self._replied_at[key] >= min(since, self._read_at - _COUNTING_SECONDS)
 
     @property
     def have_stopped(self) -> bool:
@@ -289,7 +291,8 @@ class Export:
         self._have_accepted.update(question.service for question, answer in answers.items() if answer is Answer.ACCEPTS)
         for question, answer in answers.items():
             if self.shows_that_it_works(question, answer, services):
-                self._answered_last = question
+                has_only_replies = answer is Answer.SILENT and self._minds_silence(services)
+                self._answered_last = None if has_only_replies else question  # those may be from before a fault
                 return EXPORTED
         return self._why_none_works(answers.values())
 

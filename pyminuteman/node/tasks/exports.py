@@ -197,7 +197,7 @@ class Exports:
             answers = await ask_in_turn(questions, partial(self._ask, export, services))
         elif routine := export.routine_question(services):
             export.take_routine_answer(routine, await ask_by_tcp(routine), services)
-        if Answer.SILENT in answers.values():
+        if export.questions(services):  # the counters lag, so replies from before a fault must not be left for the next review
             await self._count_replies(export, services)
         verdict = export.judge(services, answers)
         if verdict != rules.EXPORTED:
