@@ -1,59 +1,86 @@
-"""Forgets the flows through VIPs whose fixed source address has left this host. Calls block.
+"""Forgets the flows through VIPs whose source address is out of date. IPVS keeps their backends. Calls block.
 
-The kernel does that by itself only for masqueraded flows (masq_inet_event in net/netfilter/nf_nat_masquerade.c). Each datagram
-renews a UDP flow, so a client with one socket would otherwise send from the lost address for good.
+The kernel does that by itself only for masqueraded flows, when their address goes or their device changes (masq_inet_event and
+nf_nat_oif_changed in net/netfilter). Each datagram renews a UDP flow, so a client with one socket would otherwise keep its
+source for good.
+
+1. A UDP flow is forgotten if a new one would get another source.
+2. A TCP connection is forgotten, and so reset by its server, only once its source has left the host and its device has another
+   address. Until then its tunnel may return.
 """
 
 from __future__ import annotations
 
-from functools import cache
-from ipaddress import ip_address
-from socket import IPPROTO_TCP, IPPROTO_UDP
+from collections.abc import Iterator
+from functools import cache, lru_cache, partial
+from ipaddress import ip_address, ip_network
+from socket import IPPROTO_TCP, IPPROTO_UDP, socket
 
+from pyminuteman._system.local_addresses import address_towards
 from pyminuteman.addresses import IPV4, IPV6
-from pyminuteman.host.filter.sources import Sources
+from pyminuteman.host.filter.sets import Listed, Port
+from pyminuteman.host.filter.sources import SOURCES_MAX, Sources
 from pyminuteman.host.interfaces.links import LOOPBACK, Links
-from pyminuteman.host.interfaces.routing import Routing
+from pyminuteman.host.interfaces.route_map import RouteMap
+from pyminuteman.host.kernel_calls import netlink
 from pyminuteman.host.kernel_calls.conntrack import delete_flows, find_masqueraded
+from pyminuteman.host.kernel_calls.nfnetlink import Flow
+
+_network = lru_cache(SOURCES_MAX)(ip_network)
 
 
 class LostSources:
-    """Remembers the fixed sources of the caller's namespace.
-
-    A TCP connection is forgotten, and so reset by its server, only once its device has another address. Until then its tunnel
-    may return.
-    """
+    """Remembers the fixed sources of the caller's namespace."""
 
     def __init__(self) -> None:
         self._devices: dict[str, str] = {}
         """The device of each address that is or was a fixed source."""
-        self._lost: set[str] = set()
-        self._replaced: set[str] = set()
-        self.is_due = True
-        """Whether to call :meth:`forget_flows`. An address may have left before this process began."""
 
-    def note(self, routing: Routing, sources: Sources) -> None:
-        """Take a new reading."""
+    def note(self, sources: Sources) -> bool:
+        """Take the present sources. Return whether any flow can have a fixed one."""
         self._devices |= {source.address: source.device for source in sources if source.address and source.device != LOOPBACK}
-        lost = self._devices.keys() - {str(one.address) for one in routing.addresses}
-        present = (one for one in routing.addresses if one.device in routing.devices)
-        usable = {(routing.devices[one.device].name, one.address.version) for one in present}
-        replaced = {address for address in lost if (self._devices[address], ip_address(address).version) in usable}
-        self.is_due |= not (lost <= self._lost and replaced <= self._replaced)
-        self._lost, self._replaced = lost, replaced
+        return bool(self._devices)
 
-    def forget_flows(self) -> None:
-        """Raises HostSetupError if the kernel refuses."""
-        self.is_due = False
-        with Links() as links:
+    def forget_flows(self, routes: RouteMap, sources: Sources, ours: Listed) -> None:
+        """Raises HostSetupError or OSError if the kernel refuses."""
+        named = (assigned for assigned in routes.addresses if assigned.device in routes.devices)
+        usable = {(routes.devices[assigned.device].name, assigned.address.version) for assigned in named}
+        with Links() as links, netlink.open_socket() as kernel:
             is_local = cache(links.is_local)
+            fits = cache(partial(self._fits, kernel, routes, sources))
+            lost = {address for address in self._devices if not is_local(address)}
+            replaced = {address for address in lost if (self._devices[address], ip_address(address).version) in usable}
             for family in (IPV4, IPV6):
-                flows = find_masqueraded(family, IPPROTO_UDP, lambda source: not is_local(source))
-                if self._replaced:
-                    flows += find_masqueraded(
-                        family, IPPROTO_TCP, lambda source: source in self._replaced and not is_local(source)
-                    )
-                delete_flows(flows, unanswered=False)
-        for address in self._replaced:
+                flows = _flows(family, IPPROTO_UDP, ours)
+                stale = [flow for flow, source in flows if not (is_local(source) and fits(family, source, flow.server[0]))]
+                if replaced:
+                    stale += [flow for flow, source in _flows(family, IPPROTO_TCP, ours) if source in replaced]
+                delete_flows(stale, unanswered=False)
+        for address in replaced:
             del self._devices[address]
-        self._replaced = set()
+
+    def _fits(self, kernel: socket, routes: RouteMap, sources: Sources, family: int, source: str, server: str) -> bool:  # noqa: PLR0917
+        """Whether a new flow could get this source. With several ways, it may take any of them."""
+        address = ip_address(server)
+        route = routes.route_to(kernel, family, int(address))
+        if route is None or not route.ways:  # there is nothing better, or the server is on this host
+            return True
+        for way in route.ways:
+            if (device := routes.devices.get(way.device)) is None:  # it is new, so another look follows
+                return True
+            rules = (rule for rule in sources if rule.device == device.name and address in _network(rule.network))
+            fixed = next((rule.address for rule in rules), "")
+            if fixed == source:
+                return True
+            if not fixed and (source not in self._devices or source == address_towards(server)):
+                return True
+        return False
+
+
+def _flows(family: int, protocol: int, ours: Listed) -> Iterator[tuple[Flow, str]]:
+    """The flows that our rules have given a source, each with that source."""
+    name = "udp" if protocol == IPPROTO_UDP else "tcp"
+    for flow in find_masqueraded(family, protocol):
+        address, port = flow.target
+        if flow.seen_as is not None and ours.masquerades(Port(address, name, port)):
+            yield flow, flow.seen_as[0]

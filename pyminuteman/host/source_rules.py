@@ -2,58 +2,122 @@
 
 from __future__ import annotations
 
-from typing import Final
+import threading
+from collections.abc import Iterable
+from typing import Final, NamedTuple, Protocol
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filter.firewall import VIPFirewall
-from pyminuteman.host.filter.sources import SOURCES_MAX, Sources, sources_for
+from pyminuteman.host.filter.sources import SOURCES_MAX, Fixing, SourcePlan, Sources
 from pyminuteman.host.findings import StepStatus
-from pyminuteman.host.interfaces.routing import ROUTES_MAX, Routing, read_routing
+from pyminuteman.host.interfaces.route_map import ROUTES_MAX, RouteMap
 
 STEP: Final = "masquerading"
 _EFFECT: Final = "a connection through a VIP may have another source address than a direct one"
+
+
+class SourceFilter(Protocol):
+    """The part of a packet filter that is used here."""
+
+    @property
+    def checks_sources(self) -> bool:
+        """Whether its rules pass over a fixed source that has left the host."""
+
+    def set_sources(self, sources: Sources) -> None:
+        """Replace the sources, unless they are equal."""
+
+
+class Reading(NamedTuple):
+    """The routes, and the sources that they need."""
+
+    routes: RouteMap
+    plan: SourcePlan
 
 
 class SourceRules:
     """Those of one namespace. A fault here shows in :meth:`status`, and leaves all other rules alone.
 
     Attributes:
-        routing: The last reading.
-        wanted: The sources that it needs.
-        is_followed: Whether somebody asks for a new reading after each change. Only then do addresses that come and go
-            become fixed sources.
+        wanted: The sources that the last good reading needs.
     """
 
     def __init__(self, netns: str | None) -> None:
-        self.routing: Routing | None = None
-        self.is_followed = False
-        self._netns = netns
+        self.netns = netns
         self.wanted: Sources = ()
-        self._limit = self._error = ""
+        self._lock = threading.Lock()
+        self._followed: Reading | None = None
+        self._is_followed = self._was_followed = self._is_read = False
+        self._limit = self._unread = self._unwritten = ""
 
-    def write(self, firewall: VIPFirewall, *, reread: bool) -> None:
-        """Bring the rules in line. Without ``reread``, the last reading counts."""
+    def follow(self, datagrams: Iterable[bytes] | None) -> Reading | None:
+        """Take the kernel's messages, or None if some were missed. Return None if the routes cannot be read.
+
+        The caller promises a call after each change and after a failure, until :meth:`leave`.
+        """
+        with self._lock:
+            self._is_followed = True
+            self._followed = self._read(Fixing.ALL, None if datagrams is None else self._followed, datagrams or ())
+            return self._followed
+
+    def leave(self) -> None:
+        """Say that nobody follows the routes any more."""
+        with self._lock:
+            self._is_followed, self._was_followed, self._is_read, self._followed = False, True, False, None
+
+    def _read(self, fixing: Fixing, known: Reading | None = None, datagrams: Iterable[bytes] = ()) -> Reading | None:
         try:
-            if reread or self.routing is None:
-                self._take(read_routing(self._netns))
-            firewall.set_sources(self.wanted)
-        except OSError as error:
-            self._error = f"the routes cannot be read ({error.strerror or error})"
-        except HostSetupError as error:
-            self._error = f"{error.reason}; modprobe -a nft_nat xt_nat"
-        else:
-            self._error = ""
+            if known is None or not known.routes.note(datagrams):
+                routes = RouteMap(self.netns)
+                known = Reading(routes, SourcePlan(routes.devices, routes.addresses, fixing))
+            for answer in known.routes.answers():
+                known.plan.note(*answer)
+            self._take(known)
+        except Exception as error:  # noqa: BLE001 - no address, route or device that we have not foreseen may end the process
+            self.note_failure(error)
+            return None
+        self._is_read, self._unread = True, ""
+        return known
 
-    def _take(self, routing: Routing) -> None:
-        self.routing, self._limit = routing, ""
-        self.wanted = sources_for(routing, is_followed=self.is_followed)
-        if routing.hops is None:
-            self._limit = f"this host has more than {ROUTES_MAX:,} routes"
-        if len(self.wanted) > SOURCES_MAX:
-            self.wanted, self._limit = (), f"this host's addresses and routes would need more than {SOURCES_MAX:,} rules"
+    def note_failure(self, error: Exception) -> None:
+        """Show in the status that the routes cannot be read. Never blocks."""
+        reason = error.strerror if isinstance(error, OSError) and error.strerror else f"{type(error).__name__}: {error}"
+        self._is_read, self._unread = False, f"the routes cannot be read ({reason})"
+
+    def _take(self, reading: Reading) -> None:
+        wanted, limit = reading.plan.sources(), ""
+        if odd_names := sorted(reading.plan.odd_names):
+            limit = f"a rule cannot name the device {abbreviate(odd_names)}"
+        if not reading.routes.has_routes:
+            limit = f"this host has more than {ROUTES_MAX:,} routes"
+        if len(wanted) > SOURCES_MAX:
+            wanted, limit = (), f"this host's addresses and routes would need more than {SOURCES_MAX:,} rules"
+        self.wanted, self._limit = wanted, limit
+
+    def write(self, firewall: SourceFilter, *, reread: bool = False) -> None:
+        """Bring the rules in line. The last good reading counts, unless ``reread`` is given and nobody follows the routes."""
+        if not self._is_followed and (reread or not self._is_read):
+            # Nothing would end a source that left after the follower's end, unless the rules check it themselves.
+            is_blind = self._was_followed and not firewall.checks_sources
+            with self._lock:
+                if not self._is_followed:
+                    self._read(Fixing.OF_OTHER_DEVICES if is_blind else Fixing.LASTING)
+        if not self._is_read and not self.wanted:  # the rules of an earlier run are better than none
+            return
+        try:
+            firewall.set_sources(self.wanted)
+        except HostSetupError as error:
+            self._unwritten = f"{error.reason}; modprobe -a nft_nat xt_nat"
+        else:
+            self._unwritten = ""
+
+    @property
+    def problem(self) -> str:
+        """What has failed, or "". Never blocks."""
+        error = self._unread or self._unwritten
+        return error and f"{_EFFECT}: {error}"
 
     def status(self) -> list[StepStatus]:
         """Never blocks. A limit is no fault, because masquerading is right for most such hosts."""
-        if self._error:
-            return [StepStatus(STEP, ok=False, reason=f"{_EFFECT}: {self._error}")]
+        if problem := self.problem:
+            return [StepStatus(STEP, ok=False, reason=problem)]
         return [StepStatus(STEP, ok=True, reason=f"{_EFFECT}, because {self._limit}")] if self._limit else []

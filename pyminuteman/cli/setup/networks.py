@@ -12,7 +12,7 @@ from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.setup.choices import choose_address, is_public, reachable, uplinks_of
 from pyminuteman.cli.setup.installation import say
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.interfaces.routing import read_routing
+from pyminuteman.host.interfaces.route_map import read_routing
 from pyminuteman.host.interfaces.survey import HostAddress, global_addresses
 
 _OTHER_ADDRESS: Final = "To use another, stop the daemon, remove its configuration file, and run this again with --address."

@@ -10,7 +10,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, NoReturn
 import trio
 
 from pyminuteman._util.ticks import next_tick
+from pyminuteman.controller.kernel.fights import PAUSE_SECONDS, Fight, Stage
 from pyminuteman.controller.kernel.problems import Problems
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.watch import RulesetWatch
@@ -30,9 +31,6 @@ from pyminuteman.sources.backoff import Backoff
 _POLL_SECONDS: Final = 0.5
 _SETTLE_SECONDS: Final = 0.2
 """A firewall's reload is several commands, and may bring our rules back by itself."""
-_FIGHT_TIMES: Final = 10
-_FIGHT_SECONDS: Final = 60.0
-_FIGHT_PAUSE_SECONDS: Final = 5.0
 _RETRY: Final = Backoff(first_seconds=0.5, most_seconds=60.0)
 
 
@@ -79,8 +77,7 @@ class RulesKeeper:
         """When to look at a rule set even if the packet filter does not change, by its step."""
         self._wake = trio.Event()
         self._rng = Random()  # noqa: S311 - jitter, no secret
-        self._repairs: deque[float] = deque(maxlen=_FIGHT_TIMES)
-        self._is_fight = False
+        self._fight = Fight()
 
     def status(self) -> list[StepStatus]:
         """The rule sets that cannot be written, or only in part, with the cause and its fix."""
@@ -147,22 +144,16 @@ class RulesKeeper:
             self._tell(f"the packet filter rules of {rules.name} could not be checked or written: {reason}")
 
     def _record(self, restored: list[str]) -> float:
-        now = trio.current_time()
-        is_calm = not self._repairs or now - self._repairs[-1] > 3 * _FIGHT_PAUSE_SECONDS
-        if self._is_fight and is_calm:
-            self._is_fight = False
-            self._repairs.clear()
-        self._repairs.append(now)
-        if not self._is_fight:
+        stage = self._fight.note_repair(trio.current_time())
+        if stage is not Stage.GOES_ON:
             self._tell(
                 f"another program removed or changed our packet filter rules; restored those of {' and '.join(restored)}. "
                 "A firewall's reload can end running downloads: see docs/doctor.md#reload-the-firewall"
             )
-            self._is_fight = len(self._repairs) == _FIGHT_TIMES and now - self._repairs[0] < _FIGHT_SECONDS
-            if self._is_fight:
-                self._tell(
-                    "another program keeps removing our packet filter rules; "
-                    f"they are restored every {_FIGHT_PAUSE_SECONDS:g} s while that lasts. "
-                    "Make it leave the tables minuteman* and the chains MINUTEMAN-* alone"
-                )
-        return _FIGHT_PAUSE_SECONDS if self._is_fight else _POLL_SECONDS
+        if stage is Stage.BEGINS:
+            self._tell(
+                "another program keeps removing our packet filter rules; "
+                f"they are restored every {PAUSE_SECONDS:g} s while that lasts. "
+                "Make it leave the tables minuteman* and the chains MINUTEMAN-* alone"
+            )
+        return _POLL_SECONDS if stage is Stage.NONE else PAUSE_SECONDS

@@ -2,18 +2,21 @@
 
 It writes only what it has seen before. Complete rules that differ are taken as meant, by doctor or by a daemon, unless they
 lack a group of rules, or exempt an address from masquerading that the process serves: then they come from a saved ruleset.
+Only the source addresses of doctor's rules follow the routes. A daemon looks after its own.
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterable
 from dataclasses import astuple, replace
 from pathlib import Path
 
 from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine, engines_with_rules
-from pyminuteman.host.filter.sets import Listed, Parts
+from pyminuteman.host.filter.sets import NOTHING, Listed, Parts
 from pyminuteman.host.filter.step import FirewallStep
 from pyminuteman.host.journal import Journal, namespace_id
+from pyminuteman.host.source_rules import SourceRules
 
 
 class FoundRules:
@@ -25,6 +28,24 @@ class FoundRules:
         self._engines: dict[str, Engine] = {"nft": NftEngine(netns), "iptables": IPTablesEngine(netns)}
         self._known: tuple[Engine, Parts, Listed] | None = None
         self._was_journalled = False
+        self._sources = SourceRules(netns)
+        self._lock = threading.Lock()
+
+    def source_rules(self) -> SourceRules:
+        return self._sources
+
+    def write_sources(self) -> None:
+        """Bring doctor's rules in line with :meth:`source_rules`. Blocks."""
+        with self._lock:
+            if self._known is not None and self.masqueraded():
+                self._sources.write(self._known[0])
+
+    def masqueraded(self) -> Listed:
+        """The sets of doctor's rules, if those masquerade."""
+        if (known := self._known) is None:
+            return NOTHING
+        _, parts, content = known
+        return content if parts.masquerade and content.all_but is not None else NOTHING
 
     def restore(self, served: Iterable[str]) -> bool:
         """Put the rules back if they are damaged; return whether they were. Blocks.
@@ -32,6 +53,12 @@ class FoundRules:
         Raises:
             HostSetupError: The tool refused.
         """
+        with self._lock:
+            was_damaged = self._restore(served)
+        self.write_sources()
+        return was_damaged
+
+    def _restore(self, served: Iterable[str]) -> bool:
         is_journalled = FirewallStep.name in Journal(self._directory, looking=True).steps(namespace_id(self._netns))
         if self._was_journalled and not is_journalled:
             self._known = None

@@ -1,50 +1,72 @@
-"""Reads what decides the source address of a host's connections, and notices when that changes. Calls may raise OSError.
+"""Decodes the kernel's messages about devices, addresses, routes, routing rules and nexthop objects.
 
-The numbers and layouts are those of include/uapi/linux/{rtnetlink,if_link,if_addr,if_arp}.h.
+The numbers and layouts are those of include/uapi/linux/{rtnetlink,if_link,if_addr,if_arp,fib_rules,nexthop}.h.
 """
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
-from itertools import islice
+from socket import AF_INET, AF_INET6
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
-from pyminuteman.host.interfaces.messages import ADDRESS, GET_ADDRESS, GET_ROUTE, MAIN_TABLE, NEW_ADDRESS, PROTOCOL
-from pyminuteman.host.kernel_calls import netlink
+from pyminuteman.host.interfaces.links import IFLA_IFNAME, LINK, kind_of
+from pyminuteman.host.interfaces.messages import ADDRESS, LOCAL_TABLE, PROTOCOL
+from pyminuteman.host.kernel_calls.netlink import attribute, attributes
 
 IPAddress = IPv4Address | IPv6Address
 IPNetwork = IPv4Network | IPv6Network
 
-ROUTES_MAX: Final = 50_000
-"""Reading so many takes about a second. A router with the Internet's whole table has more."""
-_LINK: Final = Struct("=xxHiI4x")
-_ROUTE: Final = Struct("=BBxxBBxBI")
-_HOP: Final = Struct("=HxxI")
+ROUTE: Final = Struct("=BBxxBBxBI")
+"""A routing rule has the same layout."""
+NEXTHOP_BYTES: Final = 8
+_BITS: Final[Mapping[int, int]] = {AF_INET: 32, AF_INET6: 128}
+_WAY: Final = Struct("=HxxI")
+_MEMBER: Final = Struct("=I4x")
 _NUMBER: Final = Struct("=I")
-_GET_LINK, _DELETE_ADDRESS, _NEW_ROUTE, _DELETE_ROUTE = 18, 21, 24, 25
-_IFLA_IFNAME, _IFLA_LINKINFO, _IFLA_INFO_KIND = 3, 18, 1
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_PREFSRC, _RTA_MULTIPATH, _RTA_TABLE = 1, 4, 5, 6, 7, 9, 15
-_UNICAST, _CLONED, _LOOKUP_TABLE = 1, 0x200, 0x1000
+_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC, _RTA_MULTIPATH, _RTA_TABLE = 1, 4, 5, 7, 9, 15
+_RTA_UID, _RTA_IP_PROTO, _RTA_NH_ID = 25, 27, 30
+_NHA_ID, _NHA_GROUP, _NHA_OIF, _NHA_GATEWAY = 1, 2, 5, 6
+_UNICAST, _LOCAL = 1, 2
+_CLONED, _LOOKUP_TABLE, _FIB_MATCH = 0x200, 0x1000, 0x2000
 _SECONDARY, _DEPRECATED = 0x01, 0x20
-_POINT_TO_POINT, _PPP = 0x10, 512
-_OTHER_TUNNELS: Final = frozenset({b"tun", b"vxlan", b"geneve", b"gretap", b"ip6gretap", b"xfrm"})
+_UP, _POINT_TO_POINT, _RUNNING, _PPP = 0x1, 0x10, 0x40, 512
+_ICMP: Final = b"\1"
+_OTHER_TUNNELS: Final = frozenset({"tun", "vxlan", "geneve", "gretap", "ip6gretap", "xfrm"})
 """The kinds of tunnel that need not be marked as point-to-point. ``tun`` includes tap."""
-_GROUPS: Final = 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | 1 << 18
-"""The addresses, routes and rules of IPv4 and IPv6."""
-_FAR_AWAY: Final = {4: ip_address("1.0.0.0"), 6: ip_address("2000::")}
-"""Only a default route leads there. Nothing is sent."""
-_SAMPLES: Final = 3
+
+
+class Span(NamedTuple):
+    """A network as numbers, which are far cheaper than :mod:`ipaddress`. It sorts just before the networks within it."""
+
+    family: int
+    first: int
+    length: int
+    last: int
+
+    @classmethod
+    def of(cls, family: int, address: int = 0, length: int = 0) -> Self:
+        rest = (1 << _BITS[family] - length) - 1
+        return cls(family, address & ~rest, length, address | rest)
+
+    def covers(self, other: Span) -> bool:
+        return self.family == other.family and self.first <= other.first and other.last <= self.last
+
+    def network(self) -> IPNetwork:
+        return (IPv4Network if self.family == AF_INET else IPv6Network)((self.first, self.length))
+
+
+_LINK_LOCAL: Final = Span.of(AF_INET6, 0xFE80 << 112, 10)
 
 
 class Device(NamedTuple):
-    """A network device. A tunnel's program may delete it, and create it again."""
+    """A network device. A tunnel's program may delete it, and create it again. ``state`` has the flags that routes follow."""
 
     name: str
     is_tunnel: bool
+    state: int = 0
 
 
 class Assigned(NamedTuple):
@@ -68,7 +90,7 @@ class Hop(NamedTuple):
 class Routing(NamedTuple):
     """A host's devices by their index, its addresses in the kernel's order, and the routes of its own connections.
 
-    Of routes to one network, the one that counts comes first. ``hops`` is None if there are too many routes.
+    ``hops`` is None if there are too many routes.
     """
 
     devices: Mapping[int, Device]
@@ -76,120 +98,122 @@ class Routing(NamedTuple):
     hops: Sequence[Hop] | None
 
 
-class _Listed(NamedTuple):
+class Nexthop(NamedTuple):
+    """A device and its gateway, if it has one. A group has the numbers of its members instead."""
+
+    device: int
+    gateway: bytes
+    members: tuple[int, ...] = ()
+
+
+class Route(NamedTuple):
+    """A route of any table. It has no ways unless it leads to other machines. ``objects`` has its nexthop objects."""
+
+    span: Span
     table: int
-    metric: int
-    hop: Hop
+    source: bytes
+    ways: Sequence[Nexthop] = ()
+    objects: Sequence[int] = ()
+
+    def hops(self) -> list[Hop]:
+        network, source = self.span.network(), _address(self.source)
+        return [Hop(network, way.device, _address(way.gateway), source) for way in self.ways]
 
 
-def read_routing(netns: str | None) -> Routing:
-    """Ask the kernel. This blocks.
-
-    Raises:
-        HostSetupError: The namespace cannot be entered.
-    """
-    with netlink.open_socket(netns=netns) as kernel:
-        devices = dict(map(_device, netlink.whole_dump(kernel, _GET_LINK, bytes(_LINK.size))))
-        addresses = list(filter(None, map(_assigned, netlink.whole_dump(kernel, GET_ADDRESS, bytes(ADDRESS.size)))))
-        dump = netlink.answers(kernel, netlink.message(GET_ROUTE, netlink.DUMP, bytes(_ROUTE.size)))
-        routes = list(islice(filter(_leads_elsewhere, dump), ROUTES_MAX + 1))
-        if len(routes) > ROUTES_MAX:
-            return Routing(devices, addresses, None)
-        return Routing(devices, addresses, _in_effect(kernel, [hop for route in routes for hop in _hops(route)]))
-
-
-def _device(payload: bytes) -> tuple[int, Device]:
-    hardware, index, flags = _LINK.unpack_from(payload)
-    values = netlink.attributes(payload, _LINK.size)
-    kind = netlink.attributes(values.get(_IFLA_LINKINFO, b"")).get(_IFLA_INFO_KIND, b"").rstrip(b"\0")
-    # PPP mostly returns with another address, and then it is right that its connections are forgotten.
-    is_tunnel = hardware != _PPP and bool(flags & _POINT_TO_POINT or kind in _OTHER_TUNNELS)
-    return index, Device(values[_IFLA_IFNAME].rstrip(b"\0").decode(errors="replace"), is_tunnel)
-
-
-def _assigned(payload: bytes) -> Assigned | None:
-    family, prefix, flags, scope, index = ADDRESS.unpack_from(payload)
-    if scope or family not in {socket.AF_INET, socket.AF_INET6}:
-        return None
-    if family == socket.AF_INET6 and flags & _DEPRECATED:  # the kernel avoids it as a source, and each VIP is so
-        return None
-    values = netlink.attributes(payload, ADDRESS.size)
-    address = ip_address(values.get(_IFA_LOCAL) or values[_IFA_ADDRESS])
-    subnet = ip_network((values[_IFA_ADDRESS], prefix), strict=False)  # on a point-to-point link, that is the peer's
-    return Assigned(index, address, subnet, family == socket.AF_INET and bool(flags & _SECONDARY))
-
-
-def _leads_elsewhere(route: bytes) -> bool:
-    family, _, _, protocol, kind, flags = _ROUTE.unpack_from(route)
-    if family not in {socket.AF_INET, socket.AF_INET6}:
-        return False
-    return bool(kind == _UNICAST and protocol != PROTOCOL and not flags & _CLONED)
-
-
-def _hops(route: bytes) -> Iterator[_Listed]:
-    family, prefix, table, *_ = _ROUTE.unpack_from(route)
-    values = netlink.attributes(route, _ROUTE.size)
-    network = ip_network((values.get(_RTA_DST, bytes(4 if family == socket.AF_INET else 16)), prefix), strict=False)
-    if network.version == 6 and network.is_link_local:  # noqa: PLR2004 - IPv6
-        return
-    source = ip_address(values[_RTA_PREFSRC]) if _RTA_PREFSRC in values else None
-    table, metric = _number(values, _RTA_TABLE) or table, _number(values, _RTA_PRIORITY)
-    ways = _ways(values[_RTA_MULTIPATH]) if _RTA_MULTIPATH in values else [(_number(values, _RTA_OIF), values)]
-    for device, of_way in ways:
-        gateway = ip_address(of_way[_RTA_GATEWAY]) if _RTA_GATEWAY in of_way else None
-        yield _Listed(table, metric, Hop(network, device, gateway, source))
-
-
-def _ways(multipath: bytes) -> Iterator[tuple[int, dict[int, bytes]]]:
-    while len(multipath) >= _HOP.size:
-        size, device = _HOP.unpack_from(multipath)
-        yield device, netlink.attributes(multipath[:size], _HOP.size)
-        multipath = multipath[max(_HOP.size, size + -size % 4) :]
+def _address(packed: bytes) -> IPAddress | None:
+    return ip_address(packed) if packed else None
 
 
 def _number(values: Mapping[int, bytes], kind: int) -> int:
     return int(_NUMBER.unpack(values[kind])[0]) if kind in values else 0
 
 
-def _in_effect(kernel: socket.socket, routes: Sequence[_Listed]) -> list[Hop]:
-    """Another table counts only if the rules lead an ordinary connection there, as those of wg-quick and Tailscale do."""
-    samples: dict[tuple[int, int], list[IPNetwork]] = {}
-    for table, _, hop in routes:
-        if table != MAIN_TABLE:
-            samples.setdefault((table, hop.network.version), []).append(hop.network)
-    used = {key for key, networks in samples.items() if any(_table_for(kernel, one) == key[0] for one in networks[:_SAMPLES])}
-    kept = [route for route in routes if route.table == MAIN_TABLE or (route.table, route.hop.network.version) in used]
-    return [route.hop for route in sorted(kept, key=lambda route: (route.table == MAIN_TABLE, route.metric))]
+def decode_device(payload: bytes) -> tuple[int, Device]:
+    """A device and its index."""
+    _, hardware, index, flags, _ = LINK.unpack_from(payload)
+    values = attributes(payload, LINK.size)
+    # PPP mostly returns with another address, and then it is right that its connections are forgotten.
+    is_tunnel = hardware != _PPP and bool(flags & _POINT_TO_POINT or kind_of(values) in _OTHER_TUNNELS)
+    return index, Device(values[IFLA_IFNAME].rstrip(b"\0").decode(errors="replace"), is_tunnel, flags & (_UP | _RUNNING))
 
 
-def _table_for(kernel: socket.socket, network: IPNetwork) -> int:
-    address = network[-1] if network.prefixlen else _FAR_AWAY[network.version]
-    family = socket.AF_INET if isinstance(address, IPv4Address) else socket.AF_INET6
-    body = _ROUTE.pack(family, address.max_prefixlen, 0, 0, 0, _LOOKUP_TABLE) + netlink.attribute(_RTA_DST, address.packed)
-    try:
-        (answer,) = netlink.ask(kernel, netlink.message(GET_ROUTE, netlink.ACKNOWLEDGE, body))
-    except OSError:  # there is no route
-        return 0
-    return _number(netlink.attributes(answer, _ROUTE.size), _RTA_TABLE)
+def address_in(payload: bytes) -> bytes:
+    """The host's own address in a message about one. On a point-to-point link, IFA_ADDRESS is the peer's."""
+    values = attributes(payload, ADDRESS.size)
+    return values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS, b"")
 
 
-def watch_routing() -> socket.socket:
-    """Open a socket that gets a message for each change of an address, a route or a rule. It does not block."""
-    return netlink.subscribe(_GROUPS)
+def decode_assigned(payload: bytes) -> Assigned | None:
+    """None unless the kernel may choose the address as a source."""
+    family, prefix, flags, scope, index = ADDRESS.unpack_from(payload)
+    if scope or family not in _BITS:
+        return None
+    if family == AF_INET6 and flags & _DEPRECATED:  # the kernel avoids it as a source, and each VIP is so
+        return None
+    # The kernel leaves out a peer of 0.0.0.0, which some modems have (inet_fill_ifaddr in net/ipv4/devinet.c).
+    peer = attributes(payload, ADDRESS.size).get(_IFA_ADDRESS, bytes(4))
+    is_secondary = family == AF_INET and bool(flags & _SECONDARY)
+    return Assigned(index, ip_address(address_in(payload)), ip_network((peer, prefix), strict=False), is_secondary)
 
 
-def is_news(datagram: bytes, known: Routing) -> bool:
-    """Whether messages of that socket may change a host's routing. VIPs, renewed leases and containers' links do not."""
-    return any(_is_news(kind, payload, known) for kind, payload in netlink.messages(datagram))
+def decode_nexthop(payload: bytes) -> tuple[int, Nexthop]:
+    """A nexthop object and its number."""
+    values = attributes(payload, NEXTHOP_BYTES)
+    members = tuple(member for (member,) in _MEMBER.iter_unpack(values.get(_NHA_GROUP, b"")))
+    return _number(values, _NHA_ID), Nexthop(_number(values, _NHA_OIF), values.get(_NHA_GATEWAY, b""), members)
 
 
-def _is_news(kind: int, payload: bytes, known: Routing) -> bool:
-    if kind in {_NEW_ROUTE, _DELETE_ROUTE}:
-        return known.hops is not None and _leads_elsewhere(payload) and any(_hops(payload))
-    if kind not in {NEW_ADDRESS, _DELETE_ADDRESS}:
-        return True
-    assigned = _assigned(payload)
-    if assigned is None:  # it may just have become deprecated
-        values = netlink.attributes(payload, ADDRESS.size)
-        return any(one.address.packed == values.get(_IFA_ADDRESS) for one in known.addresses)
-    return kind == _DELETE_ADDRESS or assigned not in known.addresses
+def decode_rule(payload: bytes) -> Span | None:
+    """The destinations that a routing rule names; None unless it is one of IPv4 or IPv6."""
+    return _destinations(payload, attributes(payload, ROUTE.size)) if payload[0] in _BITS else None
+
+
+def _destinations(payload: bytes, values: Mapping[int, bytes]) -> Span:
+    family, prefix, *_ = ROUTE.unpack_from(payload)
+    return Span.of(family, int.from_bytes(values.get(_RTA_DST, b"")), prefix)
+
+
+def may_lead_to_backends(route: bytes) -> bool:
+    """False for our own routes, and for those that the kernel makes for itself. There may be thousands of both."""
+    family, prefix, table, protocol, kind, flags = ROUTE.unpack_from(route)
+    if family not in _BITS or protocol == PROTOCOL or flags & _CLONED:
+        return False
+    return bool(table != LOCAL_TABLE or (kind == _LOCAL and prefix < _BITS[family]))
+
+
+def decode_route(payload: bytes, nexthops: Mapping[int, Nexthop]) -> Route | None:
+    """None for the link-local network, which each device has."""
+    _, _, table, _, kind, _ = ROUTE.unpack_from(payload)
+    values = attributes(payload, ROUTE.size)
+    span = _destinations(payload, values)
+    if _LINK_LOCAL.covers(span):
+        return None
+    objects: list[int] = []
+    if number := _number(values, _RTA_NH_ID):  # with net.ipv4.nexthop_compat_mode = 0, the message has nothing else
+        objects = [number, *(nexthops[number].members if number in nexthops else ())]
+        ways = [nexthops[member] for member in objects if member in nexthops and nexthops[member].device]
+    elif _RTA_MULTIPATH in values:
+        ways = list(_ways(values[_RTA_MULTIPATH]))
+    else:
+        ways = [Nexthop(_number(values, _RTA_OIF), values.get(_RTA_GATEWAY, b""))]
+    table, source = _number(values, _RTA_TABLE) or table, values.get(_RTA_PREFSRC, b"")
+    return Route(span, table, source, ways if kind == _UNICAST else (), objects)
+
+
+def _ways(multipath: bytes) -> Iterator[Nexthop]:
+    while len(multipath) >= _WAY.size:
+        size, device = _WAY.unpack_from(multipath)
+        yield Nexthop(device, attributes(multipath[:size], _WAY.size).get(_RTA_GATEWAY, b""))
+        multipath = multipath[max(_WAY.size, size + -size % 4) :]
+
+
+def route_query(family: int, address: int, device: int) -> bytes:
+    """The body of ``ip route get fibmatch``. The answer is the route as it is listed, with all its ways.
+
+    IPVS asks as root, and names no source, mark or protocol (do_output_route4 in net/netfilter/ipvs/ip_vs_xmit.c).
+    """
+    bits = _BITS[family]
+    body = ROUTE.pack(family, bits, 0, 0, 0, _FIB_MATCH | _LOOKUP_TABLE) + attribute(_RTA_DST, address.to_bytes(bits // 8))
+    body += attribute(_RTA_OIF, _NUMBER.pack(device)) + attribute(_RTA_UID, bytes(4))
+    # IPv4 would take UDP, and does not accept none (inet_rtm_getroute in net/ipv4/route.c).
+    return body + attribute(_RTA_IP_PROTO, _ICMP) if family == AF_INET else body

@@ -27,22 +27,25 @@ class HostAddress(NamedTuple):
 def global_addresses() -> list[HostAddress]:
     """The lasting addresses of global scope, IPv4 first. Raises OSError."""
     found = []
-    for payload in request(GET_ADDRESS, DUMP, bytes(ADDRESS.size)):
-        _, _, flags, scope, _ = ADDRESS.unpack_from(payload)
+    payloads, names = request(GET_ADDRESS, DUMP, bytes(ADDRESS.size)), dict(socket.if_nameindex())
+    for payload in payloads:
+        _, _, flags, scope, index = ADDRESS.unpack_from(payload)
+        if index not in names:  # the device has gone meanwhile
+            continue
         if not scope and not flags & _SHORT_LIVED and (entry := decode_address(payload)) is not None:
             has_subnet = entry.prefix < ip_address(entry.address).max_prefixlen
-            found.append(HostAddress(entry.address, socket.if_indextoname(entry.device), has_subnet))
+            found.append(HostAddress(entry.address, names[index], has_subnet))
     return sorted(found, key=lambda assigned: ":" in assigned.address)
 
 
 def routed_networks(without_device: str) -> list[IPv4Network]:
     """The destinations of the IPv4 routes in all tables, except ours and those through one device. Raises OSError."""
-    found = []
+    found, names = [], dict(socket.if_nameindex())
     for payload in request(GET_ROUTE, DUMP, bytes((socket.AF_INET,)).ljust(_ROUTE_BYTES, b"\0")):
         if decode_route(payload) is not None:
             continue
         values = attributes(payload, _ROUTE_BYTES)
         index = Struct("=I").unpack(values.get(_RTA_OIF, bytes(4)))[0]
-        if not index or socket.if_indextoname(index) != without_device:
+        if names.get(index) != without_device:
             found.append(IPv4Network((values.get(_RTA_DST, bytes(4)), payload[1])))
     return found

@@ -47,10 +47,10 @@ def find_flows(
     return [flow for flow in flows if is_stale(flow)]
 
 
-def find_masqueraded(family: int, protocol: int, is_stale: Callable[[str], bool]) -> list[Flow]:
-    """The entries of IPVS to which a rule has given a stale source address. Raises like :func:`find_flows`."""
+def find_masqueraded(family: int, protocol: int) -> list[Flow]:
+    """The entries of IPVS to which a rule has given another source address. Raises like :func:`find_flows`."""
     flows = _list_flows(family, protocol, lambda ends: ends[:2] != ends[2:], unanswered=False, netns=None)
-    return [flow for flow in flows if flow.is_masqueraded and flow.seen_as is not None and is_stale(flow.seen_as[0])]
+    return [flow for flow in flows if flow.is_masqueraded]
 
 
 def _list_flows(

@@ -6,11 +6,12 @@ own.
 
 from __future__ import annotations
 
+import ctypes
 import os
 import socket
 from collections.abc import Iterator, Sequence
 from errno import EINTR
-from struct import Struct
+from struct import Struct, pack
 from typing import Final, NamedTuple
 
 from pyminuteman._system.forks import close_on_fork
@@ -31,9 +32,13 @@ NESTED: Final = 0x8000
 DATAGRAM_MAX_BYTES: Final = 65536
 TIMEOUT_SECONDS: Final = 10.0
 """How long the kernel may take for each datagram of an answer."""
+OWN_SEQUENCES: Final = 77 << 24
+"""The sequence numbers of our changes begin here. The kernel's reports of a change repeat its number."""
+_ATTACH_FILTER: Final = 26
 _REQUEST: Final = 0x1
 _DUMP_INTERRUPTED: Final = 0x10
 _DUMP_TRIES: Final = 5
+_WAITING_MAX: Final = 10_000
 _BATCH: Final = 64
 """Even if all requests of a batch fail, the socket's buffer holds their errors."""
 _HEADER: Final = Struct("=IHHII")
@@ -127,13 +132,13 @@ def carry_out(kernel: socket.socket, requests: Sequence[Request]) -> dict[int, i
     errors: dict[int, int] = {}
     for first in range(0, len(requests), _BATCH):
         last = min(first + _BATCH, len(requests)) - 1
-        batch = [message(*requests[index], sequence=index) for index in range(first, last)]
+        batch = [message(*requests[index], sequence=OWN_SEQUENCES + index) for index in range(first, last)]
         kind, flags, body = requests[last]
-        kernel.send(b"".join([*batch, message(kind, flags | ACKNOWLEDGE, body, sequence=last)]))
+        kernel.send(b"".join([*batch, message(kind, flags | ACKNOWLEDGE, body, sequence=OWN_SEQUENCES + last)]))
         answered = -1
         while answered != last:
             for _, payload in messages(kernel.recv(DATAGRAM_MAX_BYTES)):
-                answered = _HEADER.unpack_from(payload, _ERRNO.size)[3]  # an answer quotes its request
+                answered = _HEADER.unpack_from(payload, _ERRNO.size)[3] - OWN_SEQUENCES  # an answer quotes its request
                 if errno := errno_of(payload):
                     errors[answered] = errno
     return errors
@@ -177,12 +182,31 @@ def attributes(data: bytes, at: int = 0) -> dict[int, bytes]:
     return found
 
 
-def subscribe(groups: int) -> socket.socket:
-    """Open a socket that gets the messages of these multicast groups of rtnetlink. It does not block."""
+def subscribe(groups: int, program: Sequence[tuple[int, int, int, int]] = ()) -> socket.socket:
+    """Open a socket that gets the messages of these multicast groups of rtnetlink. It does not block.
+
+    A ``program`` chooses among them (Documentation/networking/filter.rst).
+    """
     watch = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
     try:
+        if program:
+            code = ctypes.create_string_buffer(b"".join(pack("HBBI", *line) for line in program))
+            watch.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, pack("HP", len(program), ctypes.addressof(code)))
         watch.bind((0, groups))
     except OSError:
         watch.close()
         raise
     return watch
+
+
+def receive_all(watch: socket.socket) -> list[bytes] | None:
+    """The datagrams that wait at a socket of :func:`subscribe`; None if some are lost, or if they do not end."""
+    datagrams = []
+    for _ in range(_WAITING_MAX):
+        try:
+            datagrams.append(watch.recv(DATAGRAM_MAX_BYTES))
+        except BlockingIOError:
+            return datagrams
+        except OSError:  # the buffer has overflowed
+            break
+    return None

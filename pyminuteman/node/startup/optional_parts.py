@@ -73,7 +73,7 @@ async def holding(part: FloatingAddresses | Exports, lets_go: Callable[[], bool]
                 await part.leave()
 
 
-async def export_addresses(parts: Parts, lets_go: Callable[[], bool], stack: AsyncExitStack) -> None:
+async def export_addresses(parts: Parts, lets_go: Callable[[], bool], stack: AsyncExitStack) -> Exports | None:
     """Keep the routes of ``host.export``, and remove those of former addresses. If ``lets_go()`` at the end, all go."""
     runner, addresses = parts.runner, parts.configurator.config.host.export
     try:
@@ -82,7 +82,7 @@ async def export_addresses(parts: Parts, lets_go: Callable[[], bool], stack: Asy
         runner.events.emit("host", str(error))
         left = frozenset()
     if not addresses:
-        return
+        return None
     from pyminuteman.node.tasks.exports import Exports
 
     exports = Exports(
@@ -98,6 +98,7 @@ async def export_addresses(parts: Parts, lets_go: Callable[[], bool], stack: Asy
     parts.status.reporters.append(exports.problems)
     parts.commands.holders.append(exports)
     await stack.enter_async_context(holding(exports, lets_go))
+    return exports
 
 
 def fake_checks(kernel: TableBackend | None, *, settings_name_a_check: bool) -> FakeChecks | None:

@@ -21,6 +21,7 @@ from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.reconciler import Reconciler
+from pyminuteman.controller.kernel.route_watch import watch_routes
 from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.restart import announce_exit, announce_table_gone, clear_restart
 from pyminuteman.controller.status.reader import StatusReader
@@ -49,7 +50,7 @@ from pyminuteman.node.tasks.host_fault_watch import host_fault_problems, watch_h
 from pyminuteman.node.tasks.host_ports import HostPorts
 from pyminuteman.node.tasks.isolation_watch import watch_isolation
 from pyminuteman.node.tasks.notices import Notices, name_collisions
-from pyminuteman.node.tasks.route_watch import watch_routes
+from pyminuteman.node.tasks.route_repair import RouteRepair
 from pyminuteman.node.tasks.saved_pushes import SavedPushes
 from pyminuteman.node.tasks.traffic_watch import watch_traffic
 from pyminuteman.node.tasks.unsaved import UnsavedFiles
@@ -285,7 +286,10 @@ async def start(
     if interfaces.floating is not None:
         await stack.enter_async_context(optional_parts.holding(interfaces.floating, partial(_stops_balancing, cluster, loop)))
     if host.double is None and request.config.host.setup:  # otherwise the routes may be those of another node on this host
-        await optional_parts.export_addresses(parts, partial(_stops_balancing, cluster, loop), stack)
+        exports = await optional_parts.export_addresses(parts, partial(_stops_balancing, cluster, loop), stack)
+        repair = RouteRepair(loop.reconciler, None if exports is None else exports.repair, partial(host.events.emit, "host"))
+        parts.status.reporters.append(repair.problems)
+        (await stack.enter_async_context(open_background())).start_soon(repair.run)  # it ends before the routes are withdrawn
 
     # These run first at the end, so that callers learn of it before any part is gone.
     closed = trio.Event()
@@ -318,7 +322,7 @@ def _start_beside_loop(nursery: trio.Nursery, config: Configuration, host: Host,
     if host.double is None:  # the nodes of a test share one host, whose addresses are none of theirs
         nursery.start_soon(_list_addresses, status, config.host.device)
     if loop.setup is not None and loop.setup.settings.parts.masquerade:
-        nursery.start_soon(watch_routes, loop.setup, host.events)
+        nursery.start_soon(watch_routes, loop.setup, partial(host.events.emit, "host"))
     nursery.start_soon(interfaces.connections.follow, host.events)
     nursery.start_soon(watch_traffic, host.traffic_reader, status.traffic, loop.reconciler)
     nursery.start_soon(watch_isolation, status.isolation, host.events)
