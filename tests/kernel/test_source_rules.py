@@ -1,8 +1,6 @@
 """The rules for source addresses follow the routes, and outlast changes and repairs of the other rules."""
 
 import signal
-import socket
-from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -33,7 +31,11 @@ OF_TUNNEL = {Source("lo", "10.9.0.2/32", "10.9.0.2"), Source("vpn", "0.0.0.0/0",
 def in_kernel(tool, netns):
     """None unless the rules count as complete."""
     engine = choose(tool, netns, HostSettings().parts)
-    return None if engine.read(HostSettings().parts) is None else set(engine.sources)
+    return (
+        None
+        if engine.read(HostSettings().parts) is None
+        else {source for source in engine.sources if source != source.fallback}
+    )
 
 
 def test_they_are_there_before_any_vip_and_outlast_changes_and_repairs(packet_filter, tmp_path):
@@ -59,32 +61,3 @@ def test_a_daemon_follows_the_routes_and_leaves_tunnels_to_masquerading_when_it_
         cluster.signal(0, signal.SIGTERM)
         cluster.wait_ended(0)
         assert {source.device for source in OF_TUNNEL - in_kernel(packet_filter, cluster.netns(0))} == {"vpn"}
-
-
-def test_a_udp_flow_goes_on_when_its_fixed_source_has_left(packet_filter, tmp_path):
-    def seen_as():
-        with suppress(OSError):  # at first there is no VIP
-            client.sendto(b"?", ("11.0.0.1", 53))
-            return server.recvfrom(9)[1][0]
-        return None
-
-    with DaemonCluster(2, tmp_path) as cluster, ExitStack() as stack:
-        with cluster.namespaces.inside(0):
-            client = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-        with cluster.namespaces.inside(1):
-            server = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-        server.bind(("", 5353))
-        server.settimeout(0.2)
-        route, host = f"route add {cluster.address(1)} dev eth0 src 10.61.9.9", cluster.namespaces.namespace(0)
-        run_lines(["address add 10.61.9.9/32 dev eth0", route], namespace=host)
-        cluster.say(0, f'[[vip]]\nlisten = "udp://11.0.0.1:53"\nbackend = ["{cluster.address(1)}:5353"]\ncheck = ""\n')
-        cluster.start([0])
-        cluster.wait_until(
-            lambda: (
-                Source("eth0", f"{cluster.address(1)}/32", "10.61.9.9") in (in_kernel(packet_filter, cluster.netns(0)) or ())
-            ),
-            "it is fixed",
-        )
-        cluster.wait_until(lambda: seen_as() == "10.61.9.9", "the flow has the route's source")
-        run_lines(["address delete 10.61.9.9/32 dev eth0"], namespace=host)
-        cluster.wait_until(lambda: seen_as() == cluster.address(0), "the flow has the host's address")

@@ -11,6 +11,7 @@ import pytest
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import NftEngine
 from pyminuteman.host.filter.sets import Listed, Parts
+from pyminuteman.host.filter.sources import Source
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.setup import HostSetup
@@ -50,6 +51,12 @@ def test_only_the_standbys_own_backends_are_lost_and_the_status_names_the_module
 
     with pytest.raises(HostSetupError, match="modprobe nft_fib_inet"):
         NftEngine().install(Listed(all_but=frozenset()), Parts())
+
+    with own_namespace():
+        engine, sources = NftEngine(), (Source("eth0", "10.8.0.0/16", "10.255.0.1"),)
+        engine.install(Listed(), Parts())
+        engine.set_sources(sources)
+        assert (engine.sources, engine.checks_sources) == (sources, False)
 
     with own_namespace(), HostSetup(HostSettings(guard=False), journal=Journal(tmp_path)) as alone:
         alone.set_up()

@@ -188,11 +188,16 @@ class DaemonCluster:
             words = ["run", "--config", str(self.directory(node) / "config.toml")]
             for name, value in self._settings.items():
                 words += ["--set", f"{name}={value}"]
-            log = str(self.directory(node) / "log")
-            self._codes.pop(node, None)
-            self._expected.discard(node)
-            self._request(start=str(node), netns=self.netns(node), log=log, words=words)
-            self._wait_for_reply(lambda answer, node=node: answer.get("started") == str(node))  # type: ignore[misc]
+            self.launch(node, words)
+
+    def launch(self, node: int, words: Sequence[str], *, may_end: bool = False) -> None:
+        """Start `minuteman` with these arguments, in the place of a node's daemon."""
+        self._codes.pop(node, None)
+        self._expected.discard(node)
+        if may_end:
+            self._expected.add(node)
+        self._request(start=str(node), netns=self.netns(node), log=str(self.directory(node) / "log"), words=words)
+        self._wait_for_reply(lambda answer: answer.get("started") == str(node))
 
     def signal(self, node: int, number: int) -> None:
         """Signal a node's daemon. After SIGKILL, SIGTERM, SIGUSR2 or SIGPWR its exit raises no DaemonEndedError."""

@@ -149,7 +149,8 @@ class Servers:
                     key.fileobj.send(key.data)
                 for server, client in list(self._flows):
                     if server is key.fileobj:
-                        server.sendto(key.data, client)
+                        with suppress(OSError):  # no route leads back to it
+                            server.sendto(key.data, client)
 
     def _run(self) -> None:
         while not self._is_closed:
