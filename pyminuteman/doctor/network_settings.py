@@ -140,7 +140,7 @@ def _routes(netns: str | None) -> list[tuple[str, IPv4Network, str]]:
     def read() -> list[list[str]]:
         try:
             with open("/proc/thread-self/net/route", encoding="ascii", errors="replace") as lines:  # noqa: PTH123 - a file of the kernel
-                return [line.split() for line in lines][1:]
+                return [line.split("\t") for line in lines][1:]  # a name may have what Python takes for a space
         except OSError:
             return []
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import socket
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -28,15 +30,17 @@ def test_they_return_at_once_but_slowly_during_a_fight(tmp_path: Path) -> None:
     def offer(*addresses: str) -> None:
         listens = (f"[{address}]" if ":" in address else address for address in addresses)
         backends = {False: cluster.address(1), True: f"[{cluster.namespaces.address6(1)}]"}
-        entry = '[[vip]]\nlisten = "udp://{}:53"\nbackend = ["{}:53"]\ndrain = 0\n'
+        entry = '[[vip]]\nlisten = "tcp://{}:80"\nbackend = ["{}:80"]\ndrain = 0\n'
         cluster.say(0, "".join(entry.format(listen, backends[":" in listen]) for listen in listens))
 
     settings = {"host.announce": "route", "host.export": ",".join(ADDRESSES), "ipvs.managed": "11.0.0.0/8,fd18::/64"}
-    with DaemonCluster(2, tmp_path, settings=settings, ipv6=True) as cluster:
+    with DaemonCluster(2, tmp_path, settings=settings, ipv6=True) as cluster, ExitStack() as stack:
         namespace, config = cluster.namespaces.namespace(0), cluster.directory(0) / "config.toml"
         config.write_text(config.read_text().replace(f', "{cluster.address(1)}:61420"', ""))
         with cluster.namespaces.inside(0):
             run_command(["sysctl", "-w", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"])
+        with cluster.namespaces.inside(1):
+            stack.enter_context(socket.create_server(("::", 80), family=socket.AF_INET6, dualstack_ipv6=True, backlog=999))
         offer(*ADDRESSES, "11.0.0.2")
         cluster.start([0])
         until(lambda: sum("table 77" in route for route in routes()) == 2, lambda: cluster.log(0))

@@ -18,11 +18,11 @@ import trio
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.sets import Listed
+from pyminuteman.host.filter.source_rules import Reading, SourceRules
 from pyminuteman.host.interfaces.route_map import watch_routing
 from pyminuteman.host.kernel_calls.netlink import receive_all
 from pyminuteman.host.lost_sources import LostSources
 from pyminuteman.host.netns.namespaces import in_namespace
-from pyminuteman.host.source_rules import Reading, SourceRules
 from pyminuteman.sources.backoff import Backoff
 
 _REST_FACTOR: Final = 4

@@ -2,7 +2,7 @@
 
 - ``sets`` lists the VIPs. ``nft_table`` and ``nft_chains`` make the rules for nftables, and ``iptables_rules`` and ``clamp``
   for iptables. ``containers`` has those in Docker's chain.
-- ``sources`` finds the routes on which masquerading would choose a wrong source address.
+- ``sources`` finds the routes on which masquerading would choose a wrong source address. ``source_rules`` keeps it up to date.
 - ``watch`` notices changes by others, and ``found`` keeps the rules of a host without a daemon.
 - ``shared_backends`` finds the VIPs that iptables cannot keep apart.
 

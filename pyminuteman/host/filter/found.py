@@ -14,9 +14,9 @@ from pathlib import Path
 
 from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine, engines_with_rules
 from pyminuteman.host.filter.sets import NOTHING, Listed, Parts
+from pyminuteman.host.filter.source_rules import SourceRules
 from pyminuteman.host.filter.step import FirewallStep
 from pyminuteman.host.journal import Journal, namespace_id
-from pyminuteman.host.source_rules import SourceRules
 
 
 class FoundRules:

@@ -70,7 +70,8 @@ class RouteMap:
         """The table of the chosen route, for each network that takes a route of its own."""
         self._used_devices: set[int] = set()
         self._used_nexthops: set[int] = set()
-        self._used_addresses = {assigned.address.packed for assigned in self.addresses}
+        self._used_sources: set[bytes] = set()
+        self._assigned = {assigned.address.packed for assigned in self.addresses}
         for payload in payloads if self.has_routes else ():
             if route := routing.decode_route(payload, self._nexthops):
                 self._add(route)
@@ -88,7 +89,7 @@ class RouteMap:
         self._devices_of[route.span] = tuple(devices.union(known))
         self._used_devices |= devices
         self._used_nexthops.update(route.objects)
-        self._used_addresses.add(route.source)
+        self._used_sources.add(route.source)
 
     # Changes
 
@@ -110,8 +111,10 @@ class RouteMap:
             return number not in self._used_nexthops
         if kind == NEW_ADDRESS and (assigned := routing.decode_assigned(payload)):
             return assigned in self.addresses  # a lease is renewed
-        if kind in {NEW_ADDRESS, DELETE_ADDRESS}:  # it has gone, or may just have become deprecated
-            return routing.address_in(payload) not in self._used_addresses
+        if kind == NEW_ADDRESS:  # it may just have become deprecated
+            return routing.address_in(payload) not in self._assigned
+        if kind == DELETE_ADDRESS:  # the routes that have it as their src change without a message
+            return routing.address_in(payload) not in self._assigned and routing.address_in(payload) not in self._used_sources
         return False
 
     def _note_route(self, payload: bytes) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import os
 import socket
 import struct
 from collections.abc import Iterable
@@ -62,7 +63,7 @@ def _default_source(device: str) -> str | None:
             if name in {LOOPBACK, device}:
                 continue
             try:
-                answer = fcntl.ioctl(sock, _SIOCGIFADDR, _REQUEST.pack(name.encode()))
+                answer = fcntl.ioctl(sock, _SIOCGIFADDR, _REQUEST.pack(os.fsencode(name)))
             except OSError:
                 continue  # it has none
             return socket.inet_ntoa(answer[_ADDRESS_AT])

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from pyminuteman._system.local_addresses import address_towards
-from pyminuteman.host import source_rules
+from pyminuteman.host.filter import source_rules
 from pyminuteman.host.filter import sources as planning
+from pyminuteman.host.filter.source_rules import SourceRules
 from pyminuteman.host.interfaces import route_map, routing
 from pyminuteman.host.interfaces.route_map import RouteMap, watch_routing
 from pyminuteman.host.kernel_calls.netlink import receive_all
-from pyminuteman.host.source_rules import SourceRules
 from tests.support.cluster.cluster_namespaces import ClusterNamespaces, why_no_cluster_namespaces
 from tests.support.cluster.owned_namespaces import run_command, run_lines
 from tests.support.tools import needs
