@@ -259,11 +259,11 @@ def test_a_vip_follows_each_change_or_that_is_a_limit(keeper: str, packet_filter
             site.change(lanes)
             trial.judge()
             faults += trial.faults
+            assert ending or HOST in site.cluster.running, lanes[0].change.name
         assert not (wrong := [fault for fault in faults if not is_limit(fault)]), describe(wrong)
         if keeper == "daemon":
             problems = site.cluster.ask(HOST, "/v1/status")["problems"]
             assert [problem["text"] for problem in problems if not problem["text"].startswith("nftables:")] == []
-        assert ending or HOST in site.cluster.running
 
     for limit in LIMITS:
         if limit.covers({"keeper": keeper, "tool": packet_filter}):

@@ -109,13 +109,17 @@ class RouteMap:
             if kind == _DELETE_NEXTHOP:
                 del self._nexthops[number]
             return number not in self._used_nexthops
-        if kind == NEW_ADDRESS and (assigned := routing.decode_assigned(payload)):
-            return assigned in self.addresses  # a lease is renewed
-        if kind == NEW_ADDRESS:  # it may just have become deprecated
-            return routing.address_in(payload) not in self._assigned
-        if kind == DELETE_ADDRESS:  # the routes that have it as their src change without a message
-            return routing.address_in(payload) not in self._assigned and routing.address_in(payload) not in self._used_sources
+        if kind in {NEW_ADDRESS, DELETE_ADDRESS}:
+            return not self._is_news_of_address(payload, is_gone=kind == DELETE_ADDRESS)
         return False
+
+    def _is_news_of_address(self, payload: bytes, *, is_gone: bool) -> bool:
+        address = routing.address_in(payload)
+        if is_gone:  # the routes that have it as their src change without a message
+            return address in self._assigned or address in self._used_sources
+        if assigned := routing.decode_assigned(payload):
+            return assigned not in self.addresses  # otherwise a lease is renewed
+        return address in self._assigned  # it has become deprecated
 
     def _note_route(self, payload: bytes) -> None:
         if not self.has_routes or not routing.may_lead_to_backends(payload):
@@ -141,11 +145,9 @@ class RouteMap:
             del self.devices[index]
             self._used_devices.discard(index)
 
-    def _within(self, span: Span) -> Iterator[Span]:
-        at = bisect_right(self._spans, span)
-        while at < len(self._spans) and span.covers(self._spans[at]):
-            yield self._spans[at]
-            at += 1
+    def _within(self, span: Span) -> list[Span]:
+        after = Span(span.family, span.last + 1, 0, 0)
+        return self._spans[bisect_right(self._spans, span) : bisect_right(self._spans, after)]
 
     # Questions
 
@@ -192,9 +194,8 @@ class RouteMap:
 
     def route_to(self, kernel: socket.socket, family: int, address: int, device: int = 0) -> Route | None:
         """The route that IPVS would take to an address. With a ``device``, only routes through that one count."""
-        question = netlink.message(GET_ROUTE, netlink.ACKNOWLEDGE, routing.route_query(family, address, device))
         try:
-            (payload,) = netlink.ask(kernel, question)
+            payload = netlink.ask_for_one(kernel, netlink.message(GET_ROUTE, 0, routing.route_query(family, address, device)))
         except OSError as error:
             if error.errno in _NO_ROUTE:
                 return None

@@ -6,6 +6,7 @@ The numbers and layouts are those of include/uapi/linux/{rtnetlink,if_link,if_ad
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from socket import AF_INET, AF_INET6
 from struct import Struct
@@ -120,6 +121,7 @@ class Route(NamedTuple):
         return [Hop(network, way.device, _address(way.gateway), source) for way in self.ways]
 
 
+@lru_cache(256)  # thousands of routes share a few gateways and sources
 def _address(packed: bytes) -> IPAddress | None:
     return ip_address(packed) if packed else None
 

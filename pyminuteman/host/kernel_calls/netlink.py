@@ -82,6 +82,15 @@ def ask(kernel: socket.socket, encoded: bytes) -> list[bytes]:
     return list(answers(kernel, encoded))
 
 
+def ask_for_one(kernel: socket.socket, encoded: bytes) -> bytes:
+    """Like :func:`ask`, for a request without flags that gets one message. That saves waiting for an acknowledgement."""
+    kernel.send(encoded)
+    kind, payload = next(messages(kernel.recv(DATAGRAM_MAX_BYTES)))
+    if kind == ERROR:
+        raise OSError(errno_of(payload), os.strerror(errno_of(payload)))
+    return payload
+
+
 def answers(kernel: socket.socket, encoded: bytes) -> Iterator[bytes]:
     """Like :func:`ask`, for a dump that is too large to keep. Read it to its end before the socket is used again.
 
