@@ -8,7 +8,8 @@ Every change makes the routers spread all connections anew, and a wrong reason t
 4. So does a start, because backends without a result are used too. While one that has answered is in use and nothing fails,
    only that one is asked, since the checks of other nodes do not show that this host has lost its way there.
 5. What is not known changes nothing. So a restart keeps the route, and a host that has just booted has none.
-6. A fault must last for a second. A drain of the node does not wait.
+6. A fault must last for a second. A drain of the node does not wait. One that only the question of rule 4 has found must last
+   longer, and does not count while the backends reply to clients. A busy server drops SYNs and still serves its connections.
 7. A backup counts before it has taken over. So does a drained backend that was the last, because its open connections need
    the route.
 8. A working UDP server may be silent behind a firewall. So its silence counts only beside other evidence, and never while it
@@ -31,6 +32,8 @@ from pyminuteman.vips.resolution import Reason, Resolution
 
 _PATIENCE_SECONDS: Final = 0.9
 """It covers the edit of a VIP, and a server that is started again at once. It ends just before the next review."""
+_ROUTINE_PATIENCE_SECONDS: Final = 5.5
+"""With an audit before it and a round of questions after it, a host that has lost its backends withdraws within 15 s."""
 _ASKED_MAX: Final = 8
 """So many backends of an address are asked in one round."""
 _SPARES_ASKED_MAX: Final = 2
@@ -232,6 +235,8 @@ class Export:
         self._have_accepted: set[ServiceKey] = set()
         self._faulty_since = self._unchecked_since = inf
         self._began, self._is_isolated = 0.0, False
+        self._missed_at: float | None = None
+        """When the question of rule 4 got a bad answer, while nothing else has been wrong since."""
 
     @property
     def is_exported(self) -> bool:
@@ -241,6 +246,11 @@ class Export:
     def is_waiting(self) -> bool:
         """Whether it has a fault that has not lasted yet."""
         return self.is_exported and self._faulty_since < inf
+
+    @property
+    def is_only_in_doubt(self) -> bool:
+        """Whether the question of rule 4 is all that speaks against its route."""
+        return self._missed_at is not None
 
     @property
     def waits_for_checks(self) -> bool:
@@ -255,14 +265,14 @@ class Export:
 
     def routine_question(self, services: Sequence[ServiceInUse]) -> Question | None:
         """The question of rule 4, if nothing is in doubt and its answer can matter."""
-        if self._is_in_doubt(services) or not self._minds_silence(services):
+        if not self.is_exported or self._is_in_doubt(services) or not self._minds_silence(services):
             return None
         return self._answered_last
 
     def take_routine_answer(self, question: Question, answer: Answer, services: Sequence[ServiceInUse]) -> None:
         """A bad answer withdraws nothing. It only puts the address in doubt."""
         if not self.shows_that_it_works(question, answer, services):
-            self._answered_last = None
+            self._answered_last, self._missed_at = None, self._began
 
     def questions(self, services: Sequence[ServiceInUse]) -> list[Question]:
         """The backends to ask now, the most promising first. It is empty if nothing is in doubt, or none is in use."""
@@ -282,6 +292,8 @@ class Export:
 
     def judge(self, services: Sequence[ServiceInUse], answers: dict[Question, Answer]) -> ExportVerdict | None:
         """What the services and the answers to :meth:`questions` say; None if that is not known."""
+        if self._is_isolated or any(service.is_troubled for service in services):
+            self._missed_at = None
         if not services:
             return NO_VIP
         if not any(service.serving for service in services):
@@ -292,7 +304,10 @@ class Export:
         for question, answer in answers.items():
             if self.shows_that_it_works(question, answer, services):
                 has_only_replies = answer is Answer.SILENT and self._minds_silence(services)
-                self._answered_last = None if has_only_replies else question  # those may be from before a fault
+                if has_only_replies:  # those may be from before a fault
+                    self._answered_last = None
+                else:
+                    self._answered_last, self._missed_at = question, None
                 return EXPORTED
         return self._why_none_works(answers.values())
 
@@ -310,6 +325,8 @@ class Export:
             # A routed server may listen on the VIP alone. One that has accepted at its own address does not.
             return question.is_routed and question.service not in self._have_accepted
         if answer is Answer.SILENT:
+            if question.service.protocol is Protocol.TCP and not self.is_only_in_doubt:
+                return False
             return self.replies.have_come(question.service, since=self._began) or not self._minds_silence(services)
         return answer is Answer.ACCEPTS
 
@@ -339,4 +356,6 @@ class Export:
         self._answered_last, self._faulty_since = None, min(self._faulty_since, began)
         if self.is_exported and verdict.state.is_fault and now - self._faulty_since < _PATIENCE_SECONDS:
             return
-        self.verdict = verdict
+        if verdict == NO_ANSWER and self._missed_at is not None and now - self._missed_at < _ROUTINE_PATIENCE_SECONDS:
+            return
+        self.verdict, self._missed_at = verdict, None

@@ -142,6 +142,30 @@ def test_udp_servers_fall_silent(at_first: Answer, verdict: ExportVerdict, *, ha
     assert address.judge(services, dict.fromkeys(address.questions(services), Answer.SILENT)) == verdict
 
 
+@pytest.mark.parametrize(
+    ("replies", "fails_open", "is_isolated", "goes_at"),
+    [
+        pytest.param(0, False, False, 7, id="idle"),
+        pytest.param(9, False, False, None, id="open connections go on"),
+        pytest.param(9, True, False, 3, id="its check fails too"),
+        pytest.param(0, False, True, 3, id="isolated"),
+    ],
+)
+def test_a_server_that_misses_the_routine_handshake(replies, fails_open, is_isolated, goes_at):
+    address, services = export(), [ServiceInUse((WEB,))]
+    address.follow(address.judge(services, {WEB: Answer.ACCEPTS}), began=0, now=0)
+    address.begin(1, is_isolated=is_isolated)
+    address.take_routine_answer(address.routine_question(services), Answer.SILENT, services)
+    address.replies.follow({WEB.service: Counters()}, 1)
+    gone = []
+    for now in range(2, 30):
+        address.begin(now, is_isolated=is_isolated)
+        address.replies.follow({WEB.service: Counters(out_packets=replies * now)}, now)
+        address.follow(address.judge([ServiceInUse((WEB,), fails_open)], {WEB: Answer.SILENT}), began=now, now=now)
+        gone += [now] * (not address.is_exported)
+    assert gone == ([] if goes_at is None else list(range(goes_at, 30)))
+
+
 def test_an_isolated_node_does_not_begin_to_export_for_silent_servers() -> None:
     address = export()
     address.begin(0, is_isolated=True)

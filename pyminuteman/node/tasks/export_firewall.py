@@ -17,8 +17,8 @@ from pyminuteman.host.filter.watch import RulesetWatch
 from pyminuteman.host.trace.outside import Way, closed_services
 from pyminuteman.ipvs import ServiceKey
 
-_CONFIRM_SECONDS: Final = 2.5
-"""A firewall that is being reloaded drops everything for a moment."""
+_CONFIRM_SECONDS: Final = 10.0
+"""While firewalld reloads, it drops new connections for seconds. A withdrawal would also end the open ones."""
 _READING_SHARE: Final = 0.03
 _SAVED_SECONDS: Final = 120.0
 """The share of so much time can be saved up, so that a few changes in a row are all read at once."""

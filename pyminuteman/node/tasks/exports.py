@@ -31,7 +31,6 @@ from pyminuteman.vips.resolution import Resolution
 
 _DOUBT_SECONDS: Final = 1.0
 _AUDIT_SECONDS: Final = 5.0
-"""With two rounds of questions after it, a host that has lost its backends withdraws within 15 s."""
 _REST_SECONDS: Final = 0.1
 """A look at the services reads all VIPs, so a busy control loop does not cause one for each of its rounds."""
 _LEAVE_SECONDS: Final = 1.0
@@ -218,7 +217,7 @@ class Exports:
         return objection or answer
 
     async def _count_replies(self, export: Export, services: Sequence[ServiceInUse]) -> None:
-        keys = _without_handshake(services)
+        keys = _replying_here(services) if export.is_only_in_doubt else _without_handshake(services)
         found = await self._reconciler.packed_statistics(keys) if keys else {}
         export.replies.follow({key: service.counters for key, service in found.items()}, trio.current_time())
 
@@ -258,10 +257,15 @@ def _ways(services: Iterable[ServiceInUse]) -> dict[ServiceKey, Way]:
     return ways
 
 
-def _without_handshake(services: Iterable[ServiceInUse]) -> list[ServiceKey]:
-    """The services whose servers need not answer our questions, and whose replies pass this host."""
+def _replying_here(services: Iterable[ServiceInUse]) -> list[ServiceKey]:
+    """The services whose replies pass this host."""
     firsts = [service.backends[0] for service in services if service.backends]
-    return [first.service for first in firsts if first.service.protocol is not Protocol.TCP and not first.is_routed]
+    return [first.service for first in firsts if not first.is_routed]
+
+
+def _without_handshake(services: Iterable[ServiceInUse]) -> list[ServiceKey]:
+    """Those of them whose servers need not answer our questions."""
+    return [key for key in _replying_here(services) if key.protocol is not Protocol.TCP]
 
 
 def _sentence(address: str, verdict: ExportVerdict) -> str:

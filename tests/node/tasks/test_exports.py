@@ -63,6 +63,9 @@ class Rig:
 
     wait_refreshed = wait_synced
 
+    async def packed_statistics(self, _keys):
+        return {}
+
     async def sync(self, vip: VIP = WEB, *, fails: bool = False) -> None:
         adjustments = Adjustments(unhealthy=frozenset([(None, BACKEND.key)] if fails else []))
         resolution = resolve(vip, AddressBook(), Conditions(lambda _: Reach.UP, adjustments=adjustments))
@@ -217,7 +220,7 @@ async def test_only_a_masqueraded_vip_needs_forwarding(rig: Rig, forward: Forwar
         assert rig.needs_forwarding is (forward is ForwardingMethod.MASQUERADE)
 
 
-@pytest.mark.parametrize(("seconds", "stays"), [(2, True), (10, False)])
+@pytest.mark.parametrize(("seconds", "stays"), [(6, True), (12, False)])
 @on_virtual_clock
 async def test_a_lost_way_is_found_although_no_check_fails(rig: Rig, seconds: float, *, stays: bool) -> None:
     async with rig.running():
@@ -241,7 +244,7 @@ async def test_a_result_that_never_comes_holds_the_route_up_only_for_a_while(rig
         assert rig.routes == {ADDRESS}
 
 
-@pytest.mark.parametrize(("seconds", "stays"), [(2, True), (10, False)])
+@pytest.mark.parametrize(("seconds", "stays"), [(8, True), (20, False)])
 @on_virtual_clock
 async def test_only_a_drop_that_lasts_takes_the_route(rig: Rig, seconds: float, *, stays: bool) -> None:
     async with rig.running():
