@@ -141,6 +141,10 @@ LIMITS = [
           {"change": "route-moves", "age": "open", "protocol": "tcp"}),
     Limit(_PAGE, "after its device has restarted, the server is not heard until the client has spoken",
           {"change": "link-restarts", "age": "open waiting"}),
+    Limit(_PAGE, "That of a connected socket, or of a client elsewhere, keeps its source", {
+        "client": "container", "age": "open", "protocol": "udp", "harm": "source",
+        "change": """narrower-route-comes src-comes src-changes src-goes src-changes-without-descriptors rule-comes rule-goes
+            rule-gets-a-route rule-gets-an-exception firewall-loads-older-rules""", "keeper": "daemon watch"}),
     Limit(_PAGE, "a changed route, rule or device name can leave connections with another source", _ALONE | {
         "harm": "source",
         "change": """route-with-src-moves narrower-route-comes src-comes src-changes src-goes src-changes-without-descriptors
@@ -152,8 +156,8 @@ LIMITS = [
             tunnel-loses-its-route"""}),
     Limit(_PAGE, "nothing restores rules that a firewall has flushed", _ALONE | {"change": "firewall-is-flushed"}),
     Limit(_PAGE, "a fixed source that leaves the host then fails its connections",
-          {"tool": "iptables", "keeper": "stopped", "change": "address-on-lo-leaves"}),
-    Limit(_PAGE, "After a kill, that holds for all fixed sources", {
+          {"tool": "iptables", "keeper": "stopped", "change": "address-on-lo-leaves further-address-leaves"}),
+    Limit(_PAGE, "After a kill, that holds for a tunnel's address too", {
         "tool": "iptables", "keeper": "killed",
         "change": "address-on-lo-leaves further-address-leaves tunnel-gets-another-address"}),
 ]  # fmt: skip
@@ -269,6 +273,21 @@ def test_a_vip_follows_each_change_or_that_is_a_limit(keeper: str, packet_filter
         if limit.covers({"keeper": keeper, "tool": packet_filter}):
             met = {fault.change for fault in faults if limit.covers(fault._asdict())}
             assert met >= set(limit.cells["change"].split()), f"{limit.words}: only {met} are a limit"
+
+
+@pytest.mark.kernel
+def test_a_connected_udp_socket_keeps_a_source_that_still_works(tmp_path):
+    with ExitStack() as stack:
+        site = Site([Change("src-changes", RACK, NEW_SRC)], tmp_path, stack)
+        site.start_daemon()
+        ends = {kind: end for kind, end in site.connect(site.lanes).items() if kind.protocol == "udp"}
+        for end in ends.values():
+            end.connect(end.target)
+        before = answers(ends, b"@")
+        site.change(site.lanes)
+        time.sleep(2 * _FOLLOW_SECONDS)
+        assert all(map(works, before.values()))
+        assert answers(ends, b"@") == before
 
 
 @pytest.mark.parametrize("limit", LIMITS, ids=lambda limit: limit.words[:40])

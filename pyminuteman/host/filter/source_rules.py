@@ -19,10 +19,6 @@ _EFFECT: Final = "a connection through a VIP may have another source address tha
 class SourceFilter(Protocol):
     """The part of a packet filter that is used here."""
 
-    @property
-    def checks_sources(self) -> bool:
-        """Whether its rules pass over a fixed source that has left the host."""
-
     def set_sources(self, sources: Sources) -> None:
         """Replace the sources, unless they are equal."""
 
@@ -46,7 +42,7 @@ class SourceRules:
         self.wanted: Sources = ()
         self._lock = threading.Lock()
         self._followed: Reading | None = None
-        self._is_followed = self._was_followed = self._is_read = False
+        self._is_followed = self._is_read = False
         self._limit = self._unread = self._unwritten = ""
 
     def follow(self, datagrams: Iterable[bytes] | None) -> Reading | None:
@@ -62,7 +58,7 @@ class SourceRules:
     def leave(self) -> None:
         """Say that nobody follows the routes any more."""
         with self._lock:
-            self._is_followed, self._was_followed, self._is_read, self._followed = False, True, False, None
+            self._is_followed, self._is_read, self._followed = False, False, None
 
     def _read(self, fixing: Fixing, known: Reading | None = None, datagrams: Iterable[bytes] = ()) -> Reading | None:
         try:
@@ -96,11 +92,9 @@ class SourceRules:
     def write(self, firewall: SourceFilter, *, reread: bool = False) -> None:
         """Bring the rules in line. The last good reading counts, unless ``reread`` is given and nobody follows the routes."""
         if not self._is_followed and (reread or not self._is_read):
-            # Nothing would end a source that left after the follower's end, unless the rules check it themselves.
-            is_blind = self._was_followed and not firewall.checks_sources
             with self._lock:
                 if not self._is_followed:
-                    self._read(Fixing.OF_OTHER_DEVICES if is_blind else Fixing.LASTING)
+                    self._read(Fixing.LASTING)
         if not self._is_read and not self.wanted:  # the rules of an earlier run are better than none
             return
         try:

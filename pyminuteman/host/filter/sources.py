@@ -18,7 +18,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
-from ipaddress import IPv6Network, ip_network
+from ipaddress import IPv4Address, IPv6Network, ip_network
 from typing import Final, NamedTuple
 
 from pyminuteman.host.interfaces.messages import LOOPBACK_INDEX
@@ -67,7 +67,6 @@ class Fixing(Enum):
 
     ALL = "all"
     LASTING = "none of a tunnel, and none that may float"
-    OF_OTHER_DEVICES = "only those that the outgoing device does not have, as on lo"
 
 
 class SourcePlan:
@@ -96,16 +95,23 @@ class SourcePlan:
         self._devices_of: dict[Span, tuple[int, ...]] = {}
         self._in_use: dict[Span, tuple[str, ...]] = {}
         """The sources of the route that each network takes, or took last."""
+        self._by_gateway: dict[tuple[int, IPAddress, IPAddress | None], str] = {}
 
     def note(self, span: Span, chosen: Sequence[Hop], spare: Sequence[Hop] = ()) -> None:
         """Take the ways to the part of a network that no narrower one covers."""
-        needed = {hop.device: self._source_of(hop) for hop in (*spare, *chosen)}
+        needed = {hop.device: self._known_source_of(hop) for hop in (*spare, *chosen)}
         for device in needed.keys() | self._devices_of.get(span, ()):
             self._set((span.family, device), span, needed.get(device))
         self._devices_of[span] = tuple(needed)
-        if in_use := tuple(sorted({needed[hop.device] for hop in chosen})):
+        if in_use := tuple(sorted({needed[hop.device] for hop in chosen if not self._leads_to_container(span, hop)})):
             self.has_moved = self.has_moved or self._last_in_use(span) not in {None, in_use}
             self._in_use[span] = in_use
+
+    def _leads_to_container(self, span: Span, hop: Hop) -> bool:
+        """Such routes come and go all day, and a container can answer any address of its host."""
+        if span.first != span.last or hop.gateway is not None:
+            return False
+        return hop.device not in self._devices or not self._devices[hop.device].is_tunnel
 
     def _last_in_use(self, span: Span) -> tuple[str, ...] | None:
         wider = (Span.of(span.family, span.first, length) for length in range(span.length, -1, -1))
@@ -126,6 +132,15 @@ class SourcePlan:
         if not needed:
             del self._needed[key]
 
+    def _known_source_of(self, hop: Hop) -> str:
+        """Thousands of routes share a few gateways. In IPv4, the network behind one does not matter."""
+        if not isinstance(hop.gateway, IPv4Address):
+            return self._source_of(hop)
+        key = hop.device, hop.gateway, hop.source
+        if key not in self._by_gateway:
+            self._by_gateway[key] = self._source_of(hop)
+        return self._by_gateway[key]
+
     def _source_of(self, hop: Hop) -> str:
         """The source of a direct connection; empty if masquerading does as well, or if that source is not known."""
         device = self._devices.get(hop.device)
@@ -139,8 +154,6 @@ class SourcePlan:
         if direct == masqueraded and not is_tunnel:
             return ""
         if self._fixing is Fixing.LASTING and _may_float(direct, own):
-            return ""
-        if self._fixing is Fixing.OF_OTHER_DEVICES and any(assigned.address == direct for assigned in own):
             return ""
         return str(direct or "")
 

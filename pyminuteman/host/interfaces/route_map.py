@@ -4,7 +4,8 @@
    one of them names. So one address stands for all of a network that no narrower one covers.
 2. The kernel answers for that address, so rules, metrics and dead links need no code here.
 3. A device whose route is not chosen gets a question of its own. So a backup route is known before it takes over.
-4. After a change of a route or a device, only the networks that it may concern are asked again. Other changes need a new map.
+4. At first, a route of the main table needs no question if it has no rival. That spares a large table most of them.
+5. After a change of a route or a device, only the networks that it may concern are asked again. Other changes need a new map.
 """
 
 from __future__ import annotations
@@ -19,7 +20,15 @@ from typing import Final, NamedTuple
 
 from pyminuteman.host.interfaces import routing
 from pyminuteman.host.interfaces.links import GET_LINK, LINK
-from pyminuteman.host.interfaces.messages import ADDRESS, DELETE_ADDRESS, GET_ADDRESS, GET_ROUTE, LOOPBACK_INDEX, NEW_ADDRESS
+from pyminuteman.host.interfaces.messages import (
+    ADDRESS,
+    DELETE_ADDRESS,
+    GET_ADDRESS,
+    GET_ROUTE,
+    LOOPBACK_INDEX,
+    MAIN_TABLE,
+    NEW_ADDRESS,
+)
 from pyminuteman.host.interfaces.routing import NEXTHOP_BYTES, ROUTE, Hop, Route, Routing, Span
 from pyminuteman.host.kernel_calls import netlink
 from pyminuteman.host.netns.namespaces import in_namespace
@@ -72,10 +81,22 @@ class RouteMap:
         self._used_nexthops: set[int] = set()
         self._used_sources: set[bytes] = set()
         self._assigned = {assigned.address.packed for assigned in self.addresses}
+        self._unrivalled: dict[Span, Route] = {}
+        """The routes of rule 4, until the first answers have been given."""
+        contested: set[Span] = set()
         for payload in payloads if self.has_routes else ():
             if route := routing.decode_route(payload, self._nexthops):
+                if route.table != MAIN_TABLE or routing.is_conditional(payload):
+                    contested.add(route.span)
+                if route.span in self._devices_of:
+                    self._unrivalled.pop(route.span, None)
+                else:
+                    self._unrivalled[route.span] = route
                 self._add(route)
         self._spans = sorted(self._devices_of)
+        for wider in contested:
+            for span in (wider, *self._within(wider)):
+                self._unrivalled.pop(span, None)
         self._spans_max = min(2 * len(self._spans), ROUTES_MAX) + _SPARE_NETWORKS
         self._due = set(self._spans)
 
@@ -154,13 +175,18 @@ class RouteMap:
     def answers(self) -> Iterator[Answer]:
         """Ask about the networks that may have changed since the last call, and at first about all."""
         due, self._due = sorted(self._due), set()
+        unrivalled, self._unrivalled = self._unrivalled, {}
         if not due:
             return
         with self.connect() as kernel:
             # The kernel reports some changes before it makes them. Unlike a question for a route, this waits for its lock.
             netlink.ask(kernel, netlink.message(GET_LINK, netlink.ACKNOWLEDGE, LINK.pack(0, 0, LOOPBACK_INDEX, 0, 0)))
             for span in due:
-                yield self._answer(kernel, span)
+                if route := unrivalled.get(span):
+                    self._table_of[span] = route.table
+                    yield Answer(span, route.hops(), [])
+                else:
+                    yield self._answer(kernel, span)
 
     def _answer(self, kernel: socket.socket, span: Span) -> Answer:
         route = self._route_of(kernel, span)

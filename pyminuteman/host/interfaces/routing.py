@@ -183,6 +183,11 @@ def may_lead_to_backends(route: bytes) -> bool:
     return bool(table != LOCAL_TABLE or (kind == _LOCAL and prefix < _BITS[family]))
 
 
+def is_conditional(route: bytes) -> bool:
+    """Whether a route counts only for some sources or types of service."""
+    return route[2:4] != bytes(2)
+
+
 def decode_route(payload: bytes, nexthops: Mapping[int, Nexthop]) -> Route | None:
     """None for the link-local network, which each device has."""
     _, _, table, _, kind, _ = ROUTE.unpack_from(payload)

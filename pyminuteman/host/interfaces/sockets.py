@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -30,6 +31,12 @@ def sources_in_use(netns: str | None) -> frozenset[str]:
         raise HostSetupError("addresses", f"the open sockets cannot be listed: {error}") from error
 
 
+def unbound_udp_ports() -> frozenset[int]:
+    """The ports of the UDP sockets without a local address. Each of their datagrams gets its route's source. Raises OSError."""
+    places = (local.partition(":") for local, _, _ in _sockets("udp", "udp6"))
+    return frozenset(int(port, 16) for address, _, port in places if not int(address, 16))
+
+
 def runs_vrrp() -> bool:
     """Whether a program such as keepalived speaks VRRP here. A standby has its socket too, though not the address."""
     for name in ("raw", "raw6"):
@@ -44,18 +51,23 @@ def runs_vrrp() -> bool:
 
 def _read() -> set[str]:
     sources = set()
-    for name in ("tcp", "udp", "tcp6", "udp6"):
-        # A kernel without IPv6 lacks two of them.
+    for local, remote, state in _sockets("tcp", "udp", "tcp6", "udp6"):
+        source = local.partition(":")[0]
+        if state in _UNCONNECTED:
+            continue
+        if source != remote.partition(":")[0]:
+            sources.add(source)
+    return sources
+
+
+def _sockets(*names: str) -> Iterator[tuple[str, str, str]]:
+    for name in names:
+        # A kernel without IPv6 lacks some of them.
         with suppress(FileNotFoundError), Path("/proc/thread-self/net", name).open(encoding="ascii") as lines:
             next(lines, None)  # the headings
             for line in lines:
                 _, local, remote, state, _ = line.split(maxsplit=4)
-                source = local.partition(":")[0]
-                if state in _UNCONNECTED:
-                    continue
-                if source != remote.partition(":")[0]:
-                    sources.add(source)
-    return sources
+                yield local, remote, state
 
 
 def _decode(text: str) -> str:

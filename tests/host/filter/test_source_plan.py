@@ -17,10 +17,10 @@ ADDRESSES = [
 ]
 
 
-def note(plan, text, device=None, source=None):
+def note(plan, text, device=None, source=None, gateway=None):
     network = ip_network(text)
     span = Span.of(AF_INET if network.version == 4 else AF_INET6, int(network.network_address), network.prefixlen)
-    plan.note(span, [Hop(network, device, None, source and ip_address(source))] if device else [])
+    plan.note(span, [Hop(network, device, gateway and ip_address(gateway), source and ip_address(source))] if device else [])
 
 
 def fixed(plan):
@@ -32,7 +32,6 @@ def fixed(plan):
     [
         (Fixing.ALL, {"192.0.2.9", "203.0.113.7", "10.255.0.1", "10.9.0.2", "fd02::1"}),
         (Fixing.LASTING, {"203.0.113.7", "10.255.0.1", "fd02::1"}),
-        (Fixing.OF_OTHER_DEVICES, {"10.255.0.1", "fd02::1"}),
     ],
 )
 def test_which_addresses_become_fixed(fixing, expected):
@@ -50,7 +49,7 @@ def test_which_addresses_become_fixed(fixing, expected):
 def test_many_routes_with_one_source_need_one_rule_and_an_exception_comes_and_goes():
     plan, usual = SourcePlan(DEVICES, ADDRESSES, Fixing.ALL), Source("wan", "0.0.0.0/0", "10.255.0.1")
     for number in range(200):
-        note(plan, f"10.8.{number}.0/24", WAN, usual.address)
+        note(plan, f"10.8.{number}.0/24", WAN, usual.address, "192.0.2.1")
     assert fixed(plan) == [usual]
     note(plan, "10.8.7.0/25", WAN)
     assert fixed(plan) == [Source("wan", "10.8.7.0/25", ""), usual]
@@ -74,7 +73,9 @@ def test_open_flows_are_looked_at_only_if_a_network_gets_another_source():
     plan.has_moved = False
     note(plan, "10.7.0.0/16", WAN)
     note(plan, "10.8.1.0/24", WAN, "10.255.0.1")
+    note(plan, "10.8.0.7/32", GONE)
+    note(plan, "10.8.0.7/32", WAN, "10.255.0.1")
     note(plan, "10.8.0.0/16")
     assert not plan.has_moved
-    note(plan, "10.8.2.0/24", VPN)
+    note(plan, "10.8.2.1/32", VPN)
     assert plan.has_moved

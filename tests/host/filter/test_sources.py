@@ -42,7 +42,7 @@ def wanted(*, is_followed=True):
     rules = SourceRules(None)
     if is_followed:
         rules.follow(None)
-    rules.write(SimpleNamespace(set_sources=lambda _sources: None, checks_sources=True))
+    rules.write(SimpleNamespace(set_sources=lambda _sources: None))
     assert rules.status() == []
     return rules.wanted
 
@@ -165,7 +165,7 @@ def test_faults_and_limits_show_in_the_status(ip, monkeypatch):
 
     ip(f"{RACK}; route add default via 192.0.2.1 src 10.255.0.1; address add 10.7.0.1 peer 0.0.0.0/32 dev tor")
     rules, written = SourceRules(None), []
-    firewall = SimpleNamespace(set_sources=written.append, checks_sources=True)
+    firewall = SimpleNamespace(set_sources=written.append)
     with monkeypatch.context() as patch:
         patch.setattr(routing, "decode_device", lambda _payload: {}["unforeseen"])
         assert ("cannot be read" in reason(), written) == (True, [])

@@ -220,7 +220,7 @@ async def test_only_a_masqueraded_vip_needs_forwarding(rig: Rig, forward: Forwar
         assert rig.needs_forwarding is (forward is ForwardingMethod.MASQUERADE)
 
 
-@pytest.mark.parametrize(("seconds", "stays"), [(6, True), (12, False)])
+@pytest.mark.parametrize(("seconds", "stays"), [(5, True), (12, False)])
 @on_virtual_clock
 async def test_a_lost_way_is_found_although_no_check_fails(rig: Rig, seconds: float, *, stays: bool) -> None:
     async with rig.running():
