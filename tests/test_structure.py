@@ -28,7 +28,10 @@ EXCEPTIONS = {
 MAPPED = (
     "api",
     "controller/backends",
+    "controller/claims",
+    "controller/floating",
     "controller/kernel",
+    "controller/operators",
     "controller/second_chance",
     "dns_server",
     "doctor",

@@ -11,7 +11,7 @@ from tests.support.virtual_time import on_virtual_clock
 
 CODE = {
     section: "\n".join(lines)
-    for section, language, _, lines in blocks(Path(__file__).parents[2] / "docs/design.md")
+    for section, language, _, lines in blocks(Path(__file__).parents[2] / "docs/sources/your-own.md")
     if language == "python"
 }
 

@@ -1,4 +1,4 @@
-"""A daemon loads the source that docs/design.md shows, from an installed package."""
+"""A daemon loads the source that docs/sources/your-own.md shows, from an installed package."""
 
 from __future__ import annotations
 

@@ -119,7 +119,7 @@ def test_an_object_of_an_installed_kind_gets_no_more_trust_than_that_kind(site):
     assert trust_in(named("inventory:x")) == (True, False, False)
 
 
-# The example of docs/design.md. tests/kernel/test_source_package.py runs it in a daemon.
+# The example of docs/sources/your-own.md. tests/kernel/test_source_package.py runs it in a daemon.
 
 
 def backends(kernel):

@@ -32,7 +32,7 @@ def install(site: Path, module: str, code: str, entry_points: Mapping[str, Mappi
 
 
 def install_example(site: Path) -> None:
-    """Install the source that docs/design.md shows."""
-    page = blocks(ROOT / "docs/design.md")
+    """Install the source that docs/sources/your-own.md shows."""
+    page = blocks(ROOT / "docs/sources/your-own.md")
     shown = {language: "\n".join(lines) for section, language, _, lines in page if "Adding a source" in section}
     install(site, "minuteman_inventory", shown["python"], tomllib.loads(shown["toml"])["project"]["entry-points"])

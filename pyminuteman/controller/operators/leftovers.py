@@ -25,6 +25,7 @@ PUSHED: Final = "pushed/"
 """The prefix of the registers ``pushed/NODE/SOURCE``."""
 LEFT_DRAINED: Final = "left-drained/"
 TABLE_GONE: Final = "table-gone/"
+"""Written when a host shuts down or empties its table on exit, so that no drain waits for it. Its next start removes it."""
 RETIRED_KEPT: Final = 256
 REPAIR_SECONDS: Final = 90 * 86_400.0
 
