@@ -17,8 +17,19 @@ import click
 ROOT: Final = Path(__file__).resolve().parents[1]
 _HEAD: Final = """# Every verb and option
 
-Run `minuteman COMMAND --help`, or look the command up here. [The command line](../cli.md) explains output formats and
-exit codes. `tools/cli_reference.py` writes this page from the help texts.
+Run `minuteman COMMAND --help`, which also has examples, or look the command up here. `tools/cli_reference.py` writes this
+page from the help texts.
+
+## Manual pages and shell completion
+
+The Debian package installs both. In a checkout, `python tools/make_manual.py DIRECTORY` generates them. You can also
+enable completion directly:
+
+```sh
+eval "$(_MINUTEMAN_COMPLETE=bash_source minuteman)"        # in ~/.bashrc
+eval "$(_MINUTEMAN_COMPLETE=zsh_source minuteman)"         # in ~/.zshrc
+_MINUTEMAN_COMPLETE=fish_source minuteman > ~/.config/fish/completions/minuteman.fish
+```
 
 ## Options of several verbs
 """
@@ -62,7 +73,14 @@ def page() -> str:
     lines = [_HEAD, *_table(first[which] for which in count if which in common)]
     for command, context, options in found:
         lines += _section(command, context, options, common)
-    return "\n".join(lines)
+    return "\n".join([*lines, *_exit_codes(root)])
+
+
+def _exit_codes(root: click.Group) -> Iterator[str]:
+    yield from ("## Exit codes", "")
+    for code, meaning in re.findall(r"(?m)^  (\d+) +(.+)$", root.epilog or ""):
+        yield f"- **{code}**: {meaning}"
+    yield ""
 
 
 def _section(

@@ -91,12 +91,20 @@ def _version(ctx: click.Context, _parameter: click.Parameter, value: bool) -> No
 )
 @click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=_version, help="Show the version.")
 @click.option("-v", "--verbose", is_flag=True, help="Show the causes of an error.")
-@click.option("--no-color", is_flag=True, help="Turn colour off, as NO_COLOR=1 or TERM=dumb does.")
+@click.option(
+    "--no-color",
+    is_flag=True,
+    help="Turn colour off, as NO_COLOR=1 or TERM=dumb does. In a pipe, colour needs CLICOLOR_FORCE=1.",
+)
 @click.pass_context
 def root(ctx: click.Context, *, verbose: bool, no_color: bool) -> None:
     """Load balancing without a load balancer.
 
-    Data goes to standard output, messages to standard error.
+    Data goes to standard output, messages to standard error. With -o json, a command prints only JSON. That has "version": 1,
+    within which fields may be added, but are never removed.
+
+    A command asks before it removes a service from the kernel, or leaves a VIP without backends. Without a terminal it changes
+    nothing and exits with 2, so pass --yes in scripts.
     """
     application = ctx.ensure_object(Application)
     application.verbose, application.no_color = verbose, no_color

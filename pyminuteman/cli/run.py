@@ -40,7 +40,8 @@ Signals:
 def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     """Run the daemon. It balances VIPs on this host, and publishes this host's VIPs and backends to the cluster.
 
-    Use 'minuteman check-config' to check the configuration, and 'minuteman doctor' to check the host.
+    Use 'minuteman check-config' to check the configuration, and 'minuteman doctor' to check the host. A second daemon in the
+    same network namespace waits up to ten seconds for the first to end.
     """
     with same_release():
         with loading():

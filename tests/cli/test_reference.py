@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import importlib
+import re
 import sys
 from types import ModuleType
 
-import click
 import pytest
 
-from pyminuteman.cli.root import root
+from pyminuteman.cli import exit_codes
 from tests.conftest import ROOT
-
-CLI = (ROOT / "docs/cli.md").read_text() + (ROOT / "docs/without-a-daemon.md").read_text()
 
 
 @pytest.fixture
@@ -28,14 +26,6 @@ def test_the_reference_matches_the_help(reference: ModuleType) -> None:
     )
 
 
-def test_every_verb_is_documented(reference: ModuleType) -> None:
-    """Among the tasks by its whole name, or in its group's section."""
-    sections = CLI.split("\n## ")
-    top = click.Context(root, info_name="minuteman", **root.context_settings)
-    found = [context.command_path for command, context in reference.verbs(root, top) if not isinstance(command, click.Group)]
-    assert len(found) > 35
-    for leaf in (path.removeprefix("minuteman ") for path in found):
-        group, *verbs = leaf.split()
-        within = [section for section in sections if section.startswith(f"`minuteman {group}`")] if verbs else []
-        told = f"`minuteman {leaf}`" in CLI or f"`minuteman {leaf} " in CLI
-        assert told or any(all(f"`{verb}" in section for verb in verbs) for section in within), leaf
+def test_the_reference_has_every_exit_code(reference: ModuleType) -> None:
+    codes = [value for name, value in vars(exit_codes).items() if name.isupper() and isinstance(value, int)]
+    assert re.findall(r"(?m)^- \*\*(\d+)\*\*", reference.page()) == [str(code) for code in codes]

@@ -20,7 +20,6 @@ from tests.support.pages.all_pages import PAGES as DOCUMENTS
 PAGES = [*DOCUMENTS, *sorted((ROOT / "examples").rglob("*.md")), *sorted((ROOT / "benchmarks").rglob("README.md"))]
 TYPED = {
     "README.md": "packaging/pages_as_typed.py",
-    "docs/cli.md": "support/pages/one_host.py",
     "docs/store.md": "docs/test_store_guide.py",
     "docs/demo.md": "examples/test_demo.py",
     "docs/doctor.md": "support/pages/one_host.py",
@@ -29,6 +28,7 @@ TYPED = {
     "docs/how-to/install-as-a-service.md": "packaging/fresh_debian.py",
     "docs/how-to/run-in-a-container.md": "packaging/container_image.py",
     "docs/library.md": "docs/test_library_web_servers.py",
+    "docs/reference/command-line.md": "support/pages/one_host.py",
     "docs/sources/consul.md": "docs/test_source_pages.py",
     "docs/sources/etcd.md": "sources/test_etcd.py",
     "docs/sources/kubernetes.md": "docs/test_kubernetes_page.py",

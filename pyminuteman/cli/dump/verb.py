@@ -92,8 +92,12 @@ def dump_command(
 ) -> int:
     """Collect the status of the daemon, the kernel and the host in one archive.
 
-    The archive contains no secrets, but it does contain your network's addresses and names. If the daemon is not running or you
-    are not root, the command collects what it can. MANIFEST.json in the archive gives the outcome of each part.
+    It has the daemon's API responses, events, metrics and log, the IPVS table and connections, the host's packet filter,
+    addresses, routes, settings and versions, and doctor's findings. Each part is limited to 16 MiB.
+
+    The archive contains no secrets, but it does contain your network's addresses and names, so only its owner can read it. If
+    the daemon is not running or you are not root, the command collects what it can. MANIFEST.json in the archive marks each
+    part as ok, absent or failed.
 
     The exit code is 4 if a part failed. A part that does not exist on this host is not a failure.
     """

@@ -48,7 +48,7 @@ def one_host(machines: Machines) -> None:
     for command in typed(doctor):
         machines.carry_out(Step(0, "", "web1", command, ("...",)), codes={0, 1, 3})
 
-    for_bash, *_ = typed(page("cli"))
+    for_bash, *_ = typed(page("reference/command-line"))
     machines.prepare("web1", f"bash -c {shlex.quote(f'{for_bash}; complete -p minuteman')}")
 
     machines.prepare("web1", TABLE)
