@@ -238,7 +238,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot publish {{ $value }} VIPs to the other nodes"
-          description: "The store has reached a limit, so it does not accept these VIPs, or accepts only some of their backends."
+          description: >-
+            These VIPs are untold: the other nodes do not know them, or know only some of their backends,
+            because the store has reached a limit.
           runbook: docs/troubleshooting.md#minutemanuntold
 
   - name: minuteman.members

@@ -94,7 +94,7 @@ def _version(ctx: click.Context, _parameter: click.Parameter, value: bool) -> No
 @click.option(
     "--no-color",
     is_flag=True,
-    help="Turn colour off, as NO_COLOR=1 or TERM=dumb does. In a pipe, colour needs CLICOLOR_FORCE=1.",
+    help="Turn colour off, as NO_COLOR=1 or TERM=dumb does. CLICOLOR_FORCE=1 turns it on in a pipe.",
 )
 @click.pass_context
 def root(ctx: click.Context, *, verbose: bool, no_color: bool) -> None:

@@ -355,7 +355,7 @@ def _publishing(observation: Observation) -> Found:
     if faults.unpublished:
         vip, reason = next(iter(faults.unpublished.items()))
         text = f"{len(faults.unpublished)} VIPs are not published completely, such as {vip}: {reason}"
-        yield "untold", f"{text}. See store.limits"
+        yield "untold", f"{text}. The other nodes have not been told of them, or of all their backends. See store.limits"
     if faults.unshared_results:
         text = (
             f"the store has no room for {counted(faults.unshared_results, 'result')} of this node's health checks, "
