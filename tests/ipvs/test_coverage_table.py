@@ -12,11 +12,11 @@ from tests.support.tools import missing
 
 HEADER = Path("/usr/include/linux/ip_vs.h")
 ROWS = [
-    re.findall(r"`([^`]+)`|\| (-) ", line)
+    line.split("|")[1:-1]
     for line in (ROOT / "docs/internals/ipvs-coverage.md").read_text().splitlines()
     if line.startswith("| `IPVS_")
 ]
-TABLE = {"".join(cells[0]): ["".join(cell) for cell in cells[1:]] for cells in ROWS}
+TABLE = {name.strip("`"): [cell.split()[0].strip("`") for cell in cells] for names, *cells in ROWS for name in names.split()}
 
 
 def test_the_coverage_table_lists_exactly_the_headers_names() -> None:

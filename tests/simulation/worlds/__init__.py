@@ -1,7 +1,7 @@
-"""Simulations of whole nodes, and of one host's samples. ``docs/internals/simulation.md`` says what each world checks.
+"""Simulations of whole nodes, and of one host's samples. ``docs/internals/simulation.md`` says how to run them.
 
-- ``balancing``, ``definitions``, ``calm_days``, ``mixed_days`` and ``returns`` are the worlds, and ``checkers/`` judges them.
-  They draw their VIPs from ``vip_sources`` and ``calm_vips``.
+- ``balancing``, ``definitions``, ``health_pages``, ``calm_days``, ``mixed_days`` and ``returns`` are the worlds, and
+  ``checkers/`` judges them. They draw their VIPs from ``vip_sources`` and ``calm_vips``.
 - ``cluster`` starts, stops and splits hosts. Each runs a ``daemon``, which ``stalls`` can freeze.
 - ``machines`` has the servers and kernels, and ``answers`` connects the product's checks to them.
 - ``look_alikes`` is a world of its own, with one ``sampling_host`` and its clients' ``conversations``.
