@@ -205,8 +205,10 @@ def test_status_reports_unreadable_entries_and_unpublished_vips() -> None:
     assert found == [
         "7 claims cannot be read, such as vip/1 of two: no VIP. Upgrade all nodes to the same release",
         "1 marks cannot be read, such as drain/x: no mark. Upgrade all nodes to the same release",
-        "120 VIPs are not published completely, such as tcp://11.0.0.0:80: no room. "
-        "The other nodes have not been told of them, or of all their backends. See store.limits",
+        (
+            "120 VIPs are not published completely, such as tcp://11.0.0.0:80: no room. "
+            "The other nodes have not been told of them, or of all their backends. See store.limits"
+        ),
     ]
     assert problems(observation(faults=Faults({"health": 2}, faults.shown[2:]))) == problems(observation())
 

@@ -1,6 +1,21 @@
-"""A decision on backends, as a frozen value. Pure. ``docs/internals/code-paths.md`` explains its words.
+"""A decision on backends, as a frozen value. Pure.
 
 Its parts are made in this order: checks, hosts, grades, cuts. Each ``again_at`` says when to decide again without any news.
+
+This folder uses these words, and ``docs/internals/health.md`` has the rules behind them:
+
+- *sibling*: Another backend of the same VIP and address family.
+- *hiccup*: A silence that ends soon. An overloaded server has many, and a dead one has none.
+- *awaited*: No backend of a service works and clients are waiting, so its backends are probed often.
+- *silent*, *away*, *dead*: A host has ignored this host's probes: just now, for three seconds, or for ten.
+- *unattended*: A host has long answered without its daemon, so other nodes check its backends.
+- *believed*, *told*: This host's own link cannot explain a failure, so it may cut connections; or may also be published.
+- *unfounded*: A failure is not believed, and no witness answered during it.
+- *objecting*, *objected*: A node's own check has a backend out, so another node's pass does not bring it back.
+- *disputed*: This node objects to a backend for which a live node publishes a pass.
+- *delegated*: A check is left to the daemon on the backend's host.
+- *undescribed*: This node claims a VIP, but cannot read the source that describes its check.
+- *copier*: A node that publishes the claims and results of an absent node.
 """
 
 from __future__ import annotations
