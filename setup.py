@@ -3,6 +3,7 @@
 Everything else is in pyproject.toml.
 """
 
+import os
 import sys
 from pathlib import Path
 
@@ -26,14 +27,41 @@ shipped |= {
 }
 
 
+def without_run_paths(command: list[str]) -> list[str]:
+    """The linker's command without ``-rpath``, in any spelling of ld(1) and gcc(1)."""
+    single = []  # It has one word for each argument of ld.
+    words = iter(command)
+    for word in words:
+        if word == "-Xlinker":
+            single.append(f"-Wl,{next(words)}")
+        elif word.startswith("-Wl,"):
+            single += [f"-Wl,{argument}" for argument in word.split(",")[1:]]
+        else:
+            single.append(word)
+    kept = []
+    words = iter(single)
+    for word in words:
+        if word in {"-Wl,-rpath", "-Wl,--rpath", "-Wl,-R"}:
+            next(words)  # the directory
+        elif not word.startswith(("-Wl,-rpath=", "-Wl,--rpath=", "-Wl,-R")):
+            kept.append(word)
+    return kept
+
+
 class BuildExt(build_ext):
-    """Says what to install when the compiler fails."""
+    """Keeps the builder's directories out of the modules, and says what to install when the compiler fails."""
 
     def build_extensions(self) -> None:
-        """Name all packages at once, because the compiler names only the first header that it misses."""
+        # The Pythons of conda and pyenv link with their own directory as RUNPATH. Every host that gets the modules would
+        # look for libraries there first, whoever owns that directory on that host.
+        self.compiler.linker_so = without_run_paths(self.compiler.linker_so)
+        os.environ.pop("LD_RUN_PATH", None)  # ld takes this when it has no -rpath.
+        for extension in self.extensions:
+            extension.depends.append("setup.py")  # A module in build/ may have been linked in another way.
         try:
             super().build_extensions()
         except CCompilerError as error:
+            # All packages are named at once, because the compiler names only the first header that it misses.
             # Only a distribution's Python has its headers in another package.
             python = f" python3.{sys.version_info.minor}-dev" if sys.base_prefix == "/usr" else ""
             sys.exit(

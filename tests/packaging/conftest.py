@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -20,6 +21,12 @@ def run(*words: str | Path, cwd: Path = ROOT) -> str:
     done = subprocess.run(words, cwd=cwd, capture_output=True, text=True, check=False)
     assert done.returncode == 0, (done.stdout, done.stderr)
     return done.stdout
+
+
+def run_paths(directory: Path) -> set[str]:
+    """Where the C modules and libraries in that directory look for libraries first."""
+    headers = run(tool("objdump", "binutils"), "-p", *directory.rglob("*.so*"))
+    return set(re.findall(r"(?:RUNPATH|RPATH) +(.*)", headers))
 
 
 def copy_python(prefix: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 from pyminuteman import __version__
 from pyminuteman.testing.kernel_guest import run_in_guest
 from pyminuteman.testing.pytest_kernel import require_guest
-from tests.packaging.conftest import ROOT, run
+from tests.packaging.conftest import ROOT, run, run_paths
 from tests.support.tools import tool
 
 pytestmark = pytest.mark.dev_tools
@@ -74,6 +74,11 @@ def test_the_deb_contains_its_imports_and_no_tests(package: Path) -> None:
         assert [name for name in names if f"/_cffi_backend.cpython-3{version}-" in name]
     unwanted = ("/pytest/", "/hypothesis/", "/mypy/", "/pyminuteman/testing/", "/_tests/", "/tests/")
     assert not [name for name in names if any(part in name for part in unwanted)]
+
+
+def test_the_deb_loads_no_libraries_from_the_builders_directories(package: Path, tmp_path: Path) -> None:
+    run(tool("dpkg-deb", "dpkg"), "-x", package, tmp_path)
+    assert not [path for path in run_paths(tmp_path) if not path.startswith("$ORIGIN")]
 
 
 def test_the_deb_has_the_files_that_the_page_on_prometheus_names(package: Path) -> None:

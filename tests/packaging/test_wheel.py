@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import shutil
 import subprocess
 import sys
 import zipfile
@@ -13,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman import __version__
-from tests.packaging.conftest import run
+from tests.packaging.conftest import run, run_paths
 from tests.support.containment import online
 from tests.support.public_names import promised
 
@@ -58,6 +59,11 @@ def test_the_wheel_contains_the_manual_the_units_and_no_tests(wheel: Path) -> No
         assert b".symtab" not in archive.read("pyminuteman/ipvs/_native.abi3.so")
     assert "cp314-abi3-manylinux" in wheel.name
     assert not [name for name in names if name.startswith("tests")]
+
+
+def test_the_wheel_looks_for_libraries_only_in_itself(wheel: Path, tmp_path: Path) -> None:
+    shutil.unpack_archive(wheel, tmp_path, "zip")
+    assert run_paths(tmp_path) <= {"$ORIGIN", "$ORIGIN/../../pyminuteman.libs"}
 
 
 def test_the_wheels_description_has_no_broken_links(wheel: Path) -> None:
