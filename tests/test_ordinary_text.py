@@ -46,8 +46,9 @@ def test_control_characters_and_directions_are_refused_for_that_item_alone(chara
 
 
 @pytest.mark.parametrize("text", ORDINARY.values(), ids=ORDINARY)
-def test_a_title_survives_the_store_and_costs_a_node_of_0_10_0_no_other_setting(text):
+def test_a_title_survives_the_store_also_as_0_11_0_has_stored_it(text):
     entries = encode([Claim(titled(text).vips[0], "files")])
     ((key, value),) = ((key, value) for key, value in entries.items() if key.startswith(OPTIONS))
     assert _decode_extra(key, value) == {"title": text, "when_all_fail": "refuse"}
-    assert msgpack.unpackb(value).get("title", "").isprintable()
+    assert msgpack.unpackb(value)["title"] == text
+    assert _decode_extra(key, msgpack.packb({"wide-title": text})) == {"title": text}

@@ -86,7 +86,7 @@ def test_importing_loads_neither_the_c_module_nor_anything_that_is_not_needed() 
     script = (
         "import sys; before = set(sys.modules); import pyminuteman, pyminuteman.ipvs; "
         "print(*sorted({name.partition('.')[0] for name in set(sys.modules) - before} & "
-        "{'cffi', '_cffi_backend', 'trio', 'msgpack', 'cryptography', 'click', 'rich', 'ipaddress'})); "
+        "{'cffi', '_cffi_backend', 'trio', 'msgpack', 'click', 'rich', 'ipaddress'})); "
         "print('pyminuteman.ipvs._native' in sys.modules)"
     )
     out = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout

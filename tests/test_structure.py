@@ -18,13 +18,15 @@ IMPURE = (
     "pyminuteman.health._native", "pyminuteman.health.running.connections",
     "pyminuteman.ipvs._native", "pyminuteman.ipvs.netlink",
     "pyminuteman.membership._native", "pyminuteman.membership.driver.pulse", "pyminuteman.membership.security.native_lane",
+    "pyminuteman.membership.security.siv",
 )  # fmt: skip
 CONVERSIONS = {f"socket.{name}" for name in ("AF_INET", "AF_INET6", "getservbyname", "inet_aton", "inet_ntop", "inet_pton")}
 """These only convert addresses and the names of ports."""
 EXCEPTIONS = {
-    PACKAGE / "membership/security/keyring.py": {"pyminuteman.membership.security.native_lane.NativeLane", "threading.RLock"}
+    PACKAGE / "membership/security/keyring.py": {"pyminuteman.membership.security.native_lane.NativeLane", "threading.RLock"},
+    PACKAGE / "membership/security/keys.py": {"pyminuteman.membership.security.siv.SIV"},
 }
-"""A keyring shares its keys with the heartbeat thread, and with the threads of a program."""
+"""A keyring shares its keys with the heartbeat thread, and with the threads of a program. The cipher exists only in C."""
 MAPPED = (
     "api",
     "controller/backends",
@@ -102,6 +104,12 @@ def test_no_test_module_imports_another() -> None:
     imported = re.compile(r"^\s*(?:from|import) tests\b[\w.]*(?:\.| import )test_", re.MULTILINE)
     modules = (ROOT / "tests").rglob("*.py")
     assert [str(path.relative_to(ROOT)) for path in modules if imported.search(path.read_text())] == []
+
+
+def test_the_package_imports_no_second_openssl() -> None:
+    """The tests install ``cryptography``, so an import of it would fail only for users."""
+    imported = re.compile(r"^\s*(?:from|import) cryptography\b", re.MULTILINE)
+    assert [str(path.relative_to(ROOT)) for path in PACKAGE.rglob("*.py") if imported.search(path.read_text())] == []
 
 
 def test_most_decisions_are_pure() -> None:

@@ -14,7 +14,6 @@ import trio
 import pyminuteman.cli
 from pyminuteman.config.load import load_config
 from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import WRITTEN, encode
 from pyminuteman.kv import open_store
 from pyminuteman.node.parts.composition import membership_of, reader_of
@@ -38,7 +37,7 @@ async def publish(config: Configuration) -> None:
         async with reader_of(source, config.node, membership).states() as states:
             async for state in states:
                 entries = encode([claim(vip, source.name, address) for vip in state.vips])
-                entries |= {ABSENT: b"", WRITTEN: source.name.encode()}
+                entries[WRITTEN] = source.name.encode()
                 withdrawn = dict.fromkeys(store.own())
                 await store.change_own(withdrawn | entries)
 

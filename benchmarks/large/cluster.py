@@ -16,7 +16,6 @@ from benchmarks.large.network import Network
 from benchmarks.large.shapes import FIRST_PORT, REAL, SOURCE, VIP_PORT, Listing, Shape, Task
 from benchmarks.large.store import Store
 from benchmarks.large.waiting import NoEffect, wait_until
-from pyminuteman.controller.claims.absences import ABSENT
 from pyminuteman.controller.claims.entries import WRITTEN, changes, encode
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend
@@ -94,7 +93,7 @@ class Cluster:
         wait_until(lambda: known() == wanted, "the daemon knows each member's epoch and status")
 
     def _entries(self, tasks: Iterable[Task]) -> dict[str, bytes]:
-        entries = {ABSENT: b""}
+        entries: dict[str, bytes] = {}
         if self.shape.listing is not Listing.REGISTRY:
             entries[WRITTEN] = SOURCE.encode()
         for vip, of_vip in groupby(sorted(tasks), key=lambda task: task.vip):

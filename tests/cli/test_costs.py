@@ -92,7 +92,7 @@ async def asked(directory):
 
 
 def ignore_queries(monkeypatch):
-    """The daemon then lists everything, as 0.10.0 does."""
+    """The daemon then lists everything."""
     get = DaemonClient.get
     monkeypatch.setattr(DaemonClient, "get", lambda client, route, _query=None: get(client, route))
 

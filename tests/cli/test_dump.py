@@ -62,7 +62,7 @@ def test_dump_contains_all_parts(cli: Console, tmp_path: Path) -> None:
     assert manifest["parts"]["sysctl/conntrack.txt"]["state"] == "absent"
     assert manifest["parts"]["ipvs/proc/ip_vs.txt"]["state"] == "absent"
     assert json.loads(files["versions.json"])["python"]
-    assert set(json.loads(files["versions.json"])["packages"]) >= {"pyminuteman", "trio", "cffi", "msgpack", "cryptography"}
+    assert set(json.loads(files["versions.json"])["packages"]) >= {"pyminuteman", "trio", "cffi", "msgpack"}
     found = json.loads(files["doctor.json"])["findings"]
     assert (found[0]["id"], found[0]["severity"]) == ("config", "ok")
     assert {item["id"] for item in found[1:]} == {"config.remark"}

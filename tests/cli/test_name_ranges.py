@@ -1,4 +1,4 @@
-"""Which addresses names get when nobody has chosen a range, and what becomes of those that 0.10.0 gave them."""
+"""Which addresses names get when nobody has chosen a range, and what happens when they move."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from pyminuteman.cli.setup.choices import VIP_RANGES, settings_of_range
 from pyminuteman.config.description import describe
 from pyminuteman.config.document import read_config
-from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service, ServiceKey
+from pyminuteman.ipvs import ServiceKey
 from pyminuteman.node.token import Token, shared_settings
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.model import VIP, Backend, VIPName
@@ -29,7 +29,10 @@ def config_of(**sections):
 
 def test_the_default_is_the_range_of_init_and_fixed_addresses_may_still_be_in_the_old_one():
     config = config_of()
-    assert describe(config)["names"]["ipv4_range"] == settings_of_range(VIP_RANGES[0])["names.ipv4_range"] == DEFAULT
+    of_init = settings_of_range(VIP_RANGES[0])
+    assert of_init.keys() == {"ipvs.managed"}
+    assert describe(config)["names"]["ipv4_range"] == DEFAULT
+    assert config_of(ipvs={"managed": of_init["ipvs.managed"]}).names.ipv4_range == IPV4_RANGE
     assert config.ipvs.managed == ("198.19.0.0/16", "11.0.0.0/8", "fd01:c::/64")
     assert ip_address(NEW) in ip_network("198.19.0.0/16")
     assert not any(ip_address(addresses.address(0)).is_global for addresses in config.names.ranges)
@@ -52,11 +55,10 @@ def test_names_stay_in_the_old_network_if_only_that_is_managed(managed, wanted):
     assert config_of(ipvs={"managed": managed}).names.ipv4_range == wanted
 
 
-def test_a_token_names_the_default_range_for_0_10_0_and_a_new_node_keeps_the_default_networks():
-    settings = shared_settings(config_of())
-    assert settings == {"names.ipv4_range": DEFAULT}
-    assert Token((), (), settings, has_docker=False).needed_settings == {}
-    for other in (shared_settings(config_of(names={"ipv4_range": ""})), settings_of_range(VIP_RANGES[0])):
+def test_a_new_node_keeps_the_default_networks_although_a_token_of_0_11_0_names_the_default_range():
+    assert shared_settings(config_of()) == {}
+    assert Token((), (), {"names.ipv4_range": DEFAULT}, has_docker=False).needed_settings == {}
+    for other in (shared_settings(config_of(names={"ipv4_range": ""})), settings_of_range(VIP_RANGES[1])):
         assert "names.ipv4_range" in Token((), (), other, has_docker=False).needed_settings
 
 
@@ -69,8 +71,7 @@ def test_a_token_names_the_default_range_for_0_10_0_and_a_new_node_keeps_the_def
         (("--scope", "11.0.0.0/8", "--scope", "fwmark:7"), OLD),
     ],
 )
-def test_vips_apply_moves_a_name_without_a_question_unless_the_scope_keeps_it(cli, words, address):
-    IPVSTable(scope=Scope.everything(), backend=cli.fake).converge({Service.tcp(OLD, 80): (Destination("10.0.0.5", 80),)})
+def test_vips_apply_gives_a_name_an_address_within_its_scope(cli, words, address):
     Vips(cli)("apply", *words, web='[[vip]]\nname = "web"\nport = 80\nbackend = ["10.0.0.5:80"]\n')
     assert cli.rules == [f"-A -t {address}:80 -s wlc", f"-a -t {address}:80 -r 10.0.0.5:80 -m -w 1"]
 

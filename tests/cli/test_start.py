@@ -22,7 +22,7 @@ realtime = false
 socket = "/nonexistent/api.sock"
 """
 VERSION = {"click", "rich", "dataclasses", "ssl", "pyminuteman.cli.root", "pyminuteman.ipvs._native"}
-ASKING = {"trio", "rich", "msgpack", "cryptography", "pyminuteman.ipvs.plan", "pyminuteman.cli.kernel_table.files"}
+ASKING = {"trio", "rich", "msgpack", "pyminuteman.ipvs.plan", "pyminuteman.cli.kernel_table.files"}
 NODE = {"msgpack", "pyminuteman.membership", "pyminuteman.controller.status.snapshot", "pyminuteman.views.node"}
 BEING = {
     "rich",
@@ -64,7 +64,7 @@ BEING = {
             "check-config --config CONFIG",
             0,
             "pyminuteman.config.settings",
-            {"trio", "rich", "ssl", "cryptography", "sqlite3"},
+            {"trio", "rich", "ssl", "pyminuteman.membership._native", "sqlite3"},
         ),
         ("doctor --help", 0, "pyminuteman.doctor.diagnosis", {"trio", "sqlite3"}),
         (

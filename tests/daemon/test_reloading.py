@@ -262,7 +262,7 @@ async def test_a_reload_applies_publish_options(files: Files) -> None:
         operations = one.kernel.operations
         files.source("files", 'publish = "none"')
         assert (await one.reload()).changes == ('source.files.publish: "all" -> "none"',)
-        others = {"absent/", "boot/host", "written-sources", "checked/off/10.0.0.1:8080"}
+        others = {"boot/host", "written-sources", "checked/off/10.0.0.1:8080"}
         await until_async(lambda: one.node.store.own().keys() == others)
         files.source("files", 'publish = "own"')
         await one.reload()

@@ -30,7 +30,7 @@ static void read_again(const uint8_t *payload, size_t size, const struct pmm_mes
 		abort();
 }
 
-/* Under either cipher, noise is refused, and so is a datagram with one wrong bit. What is sealed opens as it was. */
+/* Noise is refused, and so is a datagram with one wrong bit. What is sealed opens as it was. */
 static void seal_with_a_key(const uint8_t *data, size_t size)
 {
 	static const uint8_t ours[PMM_BOOT_SIZE] = "ours", theirs[PMM_BOOT_SIZE] = "theirs", cluster[] = "fuzzing";
@@ -45,7 +45,6 @@ static void seal_with_a_key(const uint8_t *data, size_t size)
 		abort();
 	if (pmm_ring_open(receiver, data, size, plain, sizeof(plain), &opened) >= 0)
 		abort();
-	pmm_ring_use_gcm(sender, size && data[0] & 2);
 	sealed = (size_t)pmm_ring_seal(sender, data, size, datagram, sizeof(datagram));
 	wrong = size ? data[size - 1] % sealed : sealed - 1;
 	datagram[wrong] ^= 4;

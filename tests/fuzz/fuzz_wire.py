@@ -102,7 +102,6 @@ def seeds() -> dict[str, bytes]:
     plain = keyring.PlainRing(cluster="fuzz", boot=b"somebody els")
     client = stream_session.StreamSession(keyring.Keyring([KEY], cluster="else"), server=False)
     return made | {
-        "gcm": b"\3" + keyring.Keyring([KEY], cluster="else").seal_once(b"payload"),
         "record": b"\2" + body,
         "sealed": b"\3" + keyring.Keyring([KEY], cluster="else", boot=b"somebody els").seal(b"payload"),
         "plain": b"\4" + plain.seal(b"payload"),

@@ -278,13 +278,13 @@ def test_members_view() -> None:
         "drain": None,
         "backends": 2,
         "me": True,
-        "release": "0.11.0",
+        "release": "0.12.0",
         "undrained_ports": [],
         "drainable_ports": [],
         "exports": [],
         "drainable_exports": [],
     }
-    assert other["release"] == "0.10.0"
+    assert other["release"] == "0.11.0"
     assert (dead["status"], dead["since"], dead["backends"]) == ("down", "2026-11-28T04:17:55.123Z", 1)
     assert (other["drained"], other["drain"], other["neighbours"]) == (True, MARKED, [str(ME)])
 

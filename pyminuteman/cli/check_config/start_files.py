@@ -58,7 +58,7 @@ def _try(key: str, read: Callable[[], object], *paths: Path | None) -> Iterator[
 
 
 def _load_keys(path: Path, cluster: str) -> None:
-    from pyminuteman.membership import Keyring, load_key_file  # noqa: PLC0415 - cryptography is slow to import
+    from pyminuteman.membership import Keyring, load_key_file  # noqa: PLC0415 - the membership is slow to import
 
     Keyring(load_key_file(path), cluster=cluster)
 

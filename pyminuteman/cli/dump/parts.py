@@ -68,7 +68,6 @@ _PACKAGES: Final = (
     "starlette",
     "h11",
     "msgpack",
-    "cryptography",
     "httpx2",
     "dnspython",
 )

@@ -14,7 +14,7 @@ from pyminuteman.host.interfaces.messages import DEFAULT_ROUTE_BITS, LOOPBACK_IN
 from pyminuteman.host.interfaces.own_addresses import INTERNAL_DEVICE
 from pyminuteman.host.interfaces.routing import Hop, IPNetwork, Routing
 from pyminuteman.host.interfaces.survey import HostAddress
-from pyminuteman.vips.naming.allocation import IPV6_RANGE
+from pyminuteman.vips.naming.allocation import IPV4_NETWORK, IPV6_RANGE
 
 VIP_RANGES: Final = tuple(map(IPv4Network, ("198.18.0.0/15", "10.198.0.0/15", "100.126.0.0/15", "172.30.0.0/15")))
 """The first is reserved for benchmarks (RFC 2544) and so belongs to nobody, but some proxies and VPNs use it."""
@@ -120,10 +120,9 @@ def collision(vip_range: IPNetwork, routes: Iterable[IPNetwork]) -> IPNetwork | 
 
 
 def settings_of_range(vip_range: IPv4Network, further: Iterable[IPNetwork] = ()) -> dict[str, Any]:
-    """The settings that give the upper half to names, and leave the lower half for VIPs with fixed addresses.
-
-    The range of names is written even if it is the default, because 0.10.0 would serve no name with this file otherwise.
-    """
+    """The settings that give the upper half to names, and leave the lower half for VIPs with fixed addresses."""
     _, named = vip_range.subnets()
-    managed = [str(vip_range), *IPV6_RANGE.networks(), *map(str, further)]
-    return {"ipvs.managed": managed, "names.ipv4_range": f"{named[1]}-{named[-1]}"}
+    settings: dict[str, Any] = {"ipvs.managed": [str(vip_range), *IPV6_RANGE.networks(), *map(str, further)]}
+    if str(named) != IPV4_NETWORK:  # a token names no default either, so all nodes get the same file
+        settings["names.ipv4_range"] = f"{named[1]}-{named[-1]}"
+    return settings

@@ -3,7 +3,7 @@
 1. Whoever starts a service writes its labels and tags. Without ``--scope``, they get no address that the host has outside our
    device, and none at which another program has a service.
 2. A service is ours if :mod:`pyminuteman.host.applied` has it. One that is older than that record may be ours too, since a
-   container loses the record, and 0.10.0 kept none. :meth:`Ownership._is_inherited` decides that.
+   container loses the record. :meth:`Ownership._is_inherited` decides that.
 3. IPVS's timeout for idle connections is raised as by the host's set-up, which needs to know the same.
 """
 

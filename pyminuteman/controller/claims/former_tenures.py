@@ -4,7 +4,7 @@
 
 1. A name has at most one former tenure, its last.
 2. One that had a record is published as ``address/former/NAME/FAMILY``, so that it outlasts restarts and reaches new nodes. The
-   value has the times of its start and of its end, and its address. A node of 0.10.0 ignores that key, which is no address.
+   value has the times of its start and of its end, and its address.
 3. The others stay in memory. Only a host that has kept running can bring them back.
 4. Of each kind, the last :data:`FORMER_MAX` are kept.
 """

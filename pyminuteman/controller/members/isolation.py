@@ -20,12 +20,16 @@ RESTART_SECONDS: Final = 120.0
 _HEARD: Final = frozenset({MemberStatus.ALIVE, MemberStatus.SUSPECT})
 _MAX_NAMES: Final = 5
 _DAY_SECONDS: Final = 86_400
+_FORMAT: Final = "refused_format_total"
 _CLUES: Final = (
     ("datagrams_epoch_ahead_total", "were from more than a day in the future: compare the clocks of the hosts"),
     ("refused_unknown_key_total", "were encrypted with a key that this node does not have: compare cluster.key_file"),
     ("refused_cluster_total", "belonged to another cluster: compare cluster.name"),
     ("refused_forged_total", "could not be decrypted: compare cluster.key_file and cluster.name"),
-    ("refused_format_total", "were not encrypted the way this node expects: is cluster.key_file set on all nodes?"),
+    (
+        _FORMAT,
+        "were not encrypted the way this node expects: is cluster.key_file set on all nodes, and do all run 0.11.0 or later?",
+    ),
 )
 
 
@@ -75,4 +79,8 @@ def isolation(
         f"(UDP and TCP port {me.endpoint.port} must be open here), and this host's clock. "
         f"This node announces {me.endpoint}; if the others cannot reach that, set node.advertise"
     )
-    return "; ".join([*parts, *(clues or [silence])])
+    # A sound member of 0.11.0 sends a few probes in the format of its predecessor, so that clue alone rules out no firewall.
+    weak_clues = 1 if metrics.get(_FORMAT) else 0
+    if len(clues) == weak_clues:
+        clues.append(silence)
+    return "; ".join([*parts, *clues])

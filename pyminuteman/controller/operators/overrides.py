@@ -4,9 +4,9 @@ An override is a last-writer-wins register named after its target (``drain/node/
 ``weight/...``); a VIP too long for a key is hashed. The value holds the full target, and author, time and reason.
 An override by host name has the name's hash for the address, and ``named/`` before its key.
 
-The override of a container is stored at the address that was given, where 0.10.0 obeys it and can undo it. Its value names the
-container. It moves to a key below ``aside/`` if that address is needed for another override. Its fixed ports come
-last in the value, so 0.11.0 still follows the container.
+The override of a container is stored at the address that was given, and its value names the container. It moves to a key
+below ``aside/`` if that address is needed for another override. Its fixed ports come last in the value, so 0.11.0 still
+follows the container.
 
 Undoing writes an undo record in its place, so that every node can report who undid it. :func:`prune` removes that later, and
 :func:`make_room` does so early if the store is getting full.

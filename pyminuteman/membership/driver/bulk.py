@@ -22,8 +22,8 @@ from pyminuteman.membership.driver.loss_log import LossLog
 from pyminuteman.membership.driver.stream_session import StreamSession
 from pyminuteman.membership.driver.transport import Transport
 from pyminuteman.membership.errors import MembershipError
+from pyminuteman.membership.security.cipher import CipherError
 from pyminuteman.membership.security.keyring import Ring
-from pyminuteman.membership.security.sealing import CIPHER_ERRORS
 
 _CONNECTIONS_MAX: Final = 128
 """Concurrent incoming connections; memberlist has the same bound."""
@@ -209,11 +209,11 @@ class BulkExchange:
                 async with self._outgoing_slots:
                     await self._connect_and_deliver(to, outbox)
             outbox.own = 0
+        except CipherError as error:
+            self._fault(error)
         except OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError:
             self._counts["failed"] += 1
             self._log_loss(LossLog.transfer_failed, to, outbox.last_queued_at)
-        except CIPHER_ERRORS as error:
-            self._fault(error)
         finally:
             self._counts["dropped"] += len(outbox.payloads)
             self._queued_bytes -= sum(map(len, outbox.payloads))
@@ -284,12 +284,12 @@ class BulkExchange:
                     self._counts["received"] += 1
                     self._counts["received_bytes"] += len(payload)
                     self._take(session.peer_boot, payload)
+        except CipherError as error:
+            self._fault(error)
         except OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError:
             self._counts["failed" if session.ready else "unauthenticated"] += 1
             if session.ready:  # if a path drops only large packets, the sender notices nothing
                 self._log_loss(LossLog.transfer_failed, address, began)
-        except CIPHER_ERRORS as error:
-            self._fault(error)
         finally:
             self._incoming -= 1
             await trio.aclose_forcefully(stream)

@@ -25,10 +25,12 @@ from pyminuteman.membership.driver.contacts import Contacts, parse_contacts
 from pyminuteman.membership.driver.state_directory import Identity, SavedMember, StateDirectory
 from pyminuteman.membership.driver.transport import DEFAULT_PORT, NetworkTransport, Transport
 from pyminuteman.membership.driver.trio_driver import Membership, stop
-from pyminuteman.membership.errors import InsecureError, LocalProtocolError, MembershipError
+from pyminuteman.membership.errors import InsecureError, LocalProtocolError
 from pyminuteman.membership.messages import Peer
 from pyminuteman.membership.own_record import own_record
 from pyminuteman.membership.protocol.node import MembershipNode
+from pyminuteman.membership.security.cipher import missing_module
+from pyminuteman.membership.security.cipher_check import check_cipher
 from pyminuteman.membership.security.keyring import Keyring, PlainRing, Ring
 
 if TYPE_CHECKING:
@@ -124,7 +126,7 @@ async def open_membership(
         if state is not None:
             identity = await trio.to_thread.run_sync(partial(state.take_identity, wall, new=new))
             saved = await trio.to_thread.run_sync(state.saved_members)
-        ring: Ring = PlainRing(cluster=cluster) if keyring is None else rings.enter_context(keyring.borrowed())
+        ring: Ring = PlainRing(cluster=cluster) if keyring is None else _borrow(keyring, rings)
         me = own_record(
             *identity,
             name=name,
@@ -170,13 +172,17 @@ def _endpoint(what: str, given: Endpoint | Address | None) -> Endpoint | None:
         raise ConfigurationError(None, what, str(error)) from None
 
 
+def _borrow(keyring: Keyring, rings: ExitStack) -> Keyring:
+    check_cipher()
+    return rings.enter_context(keyring.borrowed())
+
+
 def _start_pulse(transport: NetworkTransport, ring: Ring, config: MembershipConfig, me: NodeId, *, realtime: bool) -> Pulse:
     try:
         # Imported here so that the pure parts work without the C module.
         from pyminuteman.membership.driver.pulse import Pulse  # noqa: PLC0415
     except ImportError as error:
-        msg = f"the C module cannot be loaded ({error}): install libssl3, or in a checkout run make install"
-        raise MembershipError(msg) from error
+        raise missing_module(error) from error
     return Pulse(transport, ring, config, me, realtime=realtime)
 
 

@@ -58,7 +58,7 @@ def _seal(process: Process, parcel: Parcel) -> bytes:
         return ring.seal(plain)
     key = ring.key_ids[0]
     salt = blake2b(plain, digest_size=_SALT_BYTES, key=process.boot).digest()
-    return key + salt + ring.stream_ciphers(key, salt)[0].encrypt(_NONCE, plain, None)
+    return key + salt + ring.stream_ciphers(key, salt)[0].encrypt(_NONCE, plain)
 
 
 def _open(process: Process, parcel: Parcel) -> bytes | None:
@@ -71,4 +71,4 @@ def _open(process: Process, parcel: Parcel) -> bytes | None:
     if key not in ring.key_ids:
         ring.counters["unknown_key"] += 1
         return None
-    return ring.stream_ciphers(key, salt)[0].decrypt(_NONCE, sealed[_KEY_ID_BYTES + _SALT_BYTES :], None)
+    return ring.stream_ciphers(key, salt)[0].decrypt(_NONCE, sealed[_KEY_ID_BYTES + _SALT_BYTES :])

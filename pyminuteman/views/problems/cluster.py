@@ -16,7 +16,7 @@ from pyminuteman.vips.claims import Claim
 
 _TROUBLED: Final = (MemberStatus.DOWN, MemberStatus.SUSPECT, MemberStatus.UNHEARD)
 _AWAY: Final = (MemberStatus.DOWN, MemberStatus.UNHEARD)
-_OLDEST_RELEASE: Final = (0, 10, 0)
+_OLDEST_RELEASE: Final = (0, 11, 0)
 """The oldest release whose nodes can be members."""
 _UNITS: Final = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 

@@ -5,7 +5,7 @@
 2. It applies to another container only at a fixed port: one that an operator, and not the engine, had chosen for a container
    of rule 1. A later order at such a port replaces it, except for a container that runs elsewhere by then.
 3. A backend that is not known as a container is covered if it has the given address, or the present one of such a container.
-   A file may list a container's port too, and so does a host that has gone back to 0.10.0.
+   A file may list a container's port too.
 4. To end an order, the operator gives the present address of its container, one of its fixed ports, or else the address at
    which it was given.
 """

@@ -79,7 +79,7 @@ IPV4_RANGE: Final = AddressRange.parse("198.19.0.1", "198.19.255.255")
 """The default, which ``minuteman init`` proposes too. It belongs to nobody on the Internet (RFC 2544)."""
 IPV4_NETWORK: Final = "198.19.0.0/16"
 MESOS_RANGE: Final = AddressRange.parse("11.0.0.0", "11.255.255.254")
-"""The range of Mesos's Minuteman and of dcos-net, and the default of 0.10.0. It is public address space."""
+"""The range of Mesos's Minuteman and of dcos-net. It is public address space."""
 MESOS_NETWORK: Final = "11.0.0.0/8"
 IPV6_RANGE: Final = AddressRange.parse("fd01:c::", "fd01:c::ffff:ffff:ffff:ffff")
 """dcos-net's range. These are unique local addresses, which the Internet does not route (RFC 4193)."""

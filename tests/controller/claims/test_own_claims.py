@@ -197,7 +197,6 @@ def test_a_rival_that_holds_the_vip_keeps_it_if_the_source_says_so(holder_wins: 
     ("claimed", "winner"),
     [
         ("", "copy"),
-        (":2", "web"),  # from 0.10.0
         ("web:9", "web"),
         ("web:9 copy:1", "copy"),  # the first is stale
         ("web:2 copy:1", "web"),

@@ -80,6 +80,13 @@ def test_refused_datagrams_are_a_clue_to_isolation(count: str, clue: str) -> Non
     assert "nothing has arrived" not in text
 
 
+def test_another_format_names_old_releases_and_rules_out_no_firewall() -> None:
+    text = told(contacts=(CONTACT,), refused_format_total=3)
+    assert "do all run 0.11.0 or later?" in text
+    assert "check addresses, ports and firewalls" in text
+    assert "firewalls" not in told(contacts=(CONTACT,), refused_format_total=3, refused_forged_total=3)
+
+
 def test_isolation_is_a_membership_problem_and_not_a_store_problem() -> None:
     store = StoreSummary("gossip", ready=True, problem="no neighbour is reachable")
     for why, kinds in (("", {"store"}), ("web2 is not heard", {"isolated"})):

@@ -172,7 +172,7 @@ async def test_a_stored_drain_without_a_container_stays_with_its_address():
 
 
 @on_virtual_clock
-async def test_the_last_release_finds_the_drain_at_its_address_and_can_end_it():
+async def test_an_undo_record_that_names_no_container_ends_the_drain_at_its_address():
     async with blue_and_green() as site:
         await site.order("drain", 1)
         key = SharedKey.register(f"drain/backend/{HOST}/1/*")

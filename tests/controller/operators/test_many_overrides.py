@@ -8,8 +8,6 @@ import trio
 from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.operators import overrides
 from pyminuteman.kv import StoreLimits
-from pyminuteman.kv.gossip import replica
-from pyminuteman.views.problems import node as node_problems
 from pyminuteman.vips.choosing.containers import BoundKey
 from pyminuteman.vips.model import BackendKey, ContainerKey
 from tests.controller.fleet import complaints
@@ -86,19 +84,6 @@ async def test_the_status_names_a_cap_that_drains_in_force_have_nearly_filled():
             await node.commands.undrain(server(number), **ANN)
         await node.commands.drain(node.id, **ANN)
         assert not await complaints(node)
-
-
-@on_virtual_clock
-async def test_a_drain_that_the_last_release_would_drop_is_refused_and_the_status_says_why(monkeypatch):
-    for module in replica, node_problems:
-        monkeypatch.setattr(module, "FIRST_RELEASE_WITH_OLD_TOMBSTONES", (999,))
-    async with open_cluster() as cluster:
-        one, _ = [await cluster.start(limits=LIMITS) for _ in range(2)]
-        await trio.sleep(2)
-        with pytest.raises(NotNow, match="Upgrade those members"):
-            await deploy(one, map(server, range(6)))
-        (text,) = await complaints(one)
-        assert "10 shared values for n2" in text
 
 
 @pytest.mark.parametrize("target", [server, container])

@@ -10,7 +10,7 @@ import trio
 
 from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.kv import Add, AddElement, Assign, Remove, SharedKey, StoreLimits, StoreUnavailable, open_store
-from pyminuteman.kv.gossip import first_sync, replica
+from pyminuteman.kv.gossip import first_sync
 from pyminuteman.kv.gossip.opening import running_store
 from pyminuteman.membership import Key, Keyring, MembershipConfig, open_membership
 from pyminuteman.membership.driver.contacts import Contacts
@@ -225,19 +225,6 @@ async def test_a_member_that_loses_its_link_during_the_transfer_does_not_take_it
 
 
 @on_virtual_clock
-async def test_a_newcomer_of_the_last_release_is_not_taken_for_ready(monkeypatch):
-    async with members() as cluster:
-        (first,) = await cluster.ready(1)
-        await first.update(CONFIG, Assign(bytes(5000)))
-        cluster.block_tcp()
-        monkeypatch.setattr(replica, "FIRST_RELEASE_WITH_OLD_TOMBSTONES", (999,))
-        older, store = await cluster.store(2), await cluster.store(3)
-        older._replica.first_sync.is_ready = True  # it says no distance, as 0.10.0 does
-        await trio.sleep(20)
-        assert not store.is_complete
-
-
-@on_virtual_clock
 async def test_the_problem_names_neighbours_without_a_store():
     async with members() as cluster:
         await cluster.add(1)
@@ -313,20 +300,3 @@ async def test_a_value_that_the_membership_cannot_carry_shows_too():
         await store.wait_ready()
         await store.update(CONFIG, Assign(bytes(5000)))
         assert "payload_max_bytes" in store.problem
-
-
-@on_virtual_clock
-async def test_a_member_of_the_last_release_is_not_sent_old_tombstones_for_ever(monkeypatch):
-    async with members() as cluster:
-        monkeypatch.setattr(replica, "FIRST_RELEASE_WITH_OLD_TOMBSTONES", (999,))
-        one, other = await cluster.ready(2)
-        for operation in Assign(b"1"), Remove():
-            await one.update(CONFIG, operation)
-        await trio.sleep(1)
-        for store in one, other:
-            store._replica.shared.collect(1e12)
-        other._replica.shared._forget(CONFIG)  # as 0.10.0 does
-        before = one.metrics()["store_comparisons_differing_total"]
-        await trio.sleep(30)
-        assert one.metrics()["store_comparisons_differing_total"] == before
-        assert other._replica.shared.state(CONFIG) is None

@@ -84,8 +84,6 @@ def test_an_old_tombstone_counts_against_no_limit_and_still_removes() -> None:
     assert (one.tombstones, len(one), one.values("")) == (1, 0, {})
     one.collect(NOW + 100)
     assert (one.tombstones, len(one)) == (0, 0)
-    assert one.hashes_without_old().root == table().hashes.root
-    assert one.rows(range(BUCKETS), without_old=True) == ()
     one.update(FLAG, [Enable()], NOW + 100)
     newcomer = table(3)
     tell(newcomer, *everything(one), now=NOW + 9999)
@@ -122,14 +120,6 @@ def test_a_removed_value_needs_room_to_come_back() -> None:
         one.update(key, [operation], NOW)
     with pytest.raises(TooManyKeys):
         one.update(FLAG, [Enable()], NOW)
-
-
-def test_nothing_is_written_that_the_last_release_would_drop() -> None:
-    one = table(keys_max=1)
-    for operation in Enable(), Remove(), Enable(), Remove():
-        one.update(FLAG, [operation], NOW, tombstones_count=True)
-    with pytest.raises(TooManyKeys, match="also count 1 removed ones"):
-        one.update(SET, [AddElement(b"a")], NOW, tombstones_count=True)
 
 
 def test_all_keep_the_same_old_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,14 +29,7 @@ def plain_ring() -> PlainRing:
     return PlainRing(cluster="test")
 
 
-def gcm_ring() -> Keyring:
-    """A ring that seals for members of 0.10.0."""
-    ring = sealed_ring()
-    ring.use_gcm(is_used=True)
-    return ring
-
-
-both = pytest.mark.parametrize("ring", [sealed_ring, gcm_ring, plain_ring])
+both = pytest.mark.parametrize("ring", [sealed_ring, plain_ring])
 
 
 def ends(ring: Make) -> tuple[StreamSession, StreamSession]:
@@ -172,7 +165,7 @@ def test_frames_recorded_on_one_stream_do_not_open_on_another() -> None:
     second = StreamSession(sealed_ring(), server=True)
     assert second.feed(hello)
     second.feed(frame)
-    with pytest.raises(RemoteProtocolError, match="a frame that fails authentication"):
+    with pytest.raises(RemoteProtocolError, match="a message that fails authentication"):
         second.next()
 
 
@@ -184,10 +177,9 @@ def test_a_node_does_not_talk_to_itself(ring: Make) -> None:
     assert own.counters["reflected"] == 1
 
 
-def repeatable_client(*, gcm: bool = False) -> tuple[StreamSession, bytes]:
+def repeatable_client() -> tuple[StreamSession, bytes]:
     """A client that has sent its hello, and that hello. It is the same each time, so one answer fits all such clients."""
     ring = Keyring([A], cluster="test", boot=b"c" * 12)
-    ring.use_gcm(is_used=gcm)
     client = StreamSession(ring, server=False, entropy=lambda size: b"r" * size)
     return client, client.client_hello()
 
@@ -250,27 +242,6 @@ def test_hellos_and_frames_are_sealed_as_the_document_says() -> None:
         assert client.seal_frame(b"payload") == len(sealed).to_bytes(4) + sealed
 
 
-def test_hellos_and_frames_are_sealed_with_gcm_as_the_document_says() -> None:
-    client, hello = repeatable_client(gcm=True)
-    header = b"\xa2" + A.id + b"c" * 12 + (1).to_bytes(8)
-    cipher = A.derive(b"c" * 12, b"pyminuteman hello\0test")
-    assert hello == header + cipher.encrypt((1).to_bytes(12), b"r" * 16, header + b"test")
-    cipher = A.derive(b"r" * 16 + b"t" * 16, b"pyminuteman stream from server\0test")
-    client.feed(b"s" * 12 + b"t" * 16 + cipher.encrypt(bytes(12), b"", b"s" * 12))
-    cipher = A.derive(b"r" * 16 + b"t" * 16, b"pyminuteman stream from client\0test")
-    for number in (1, 2):
-        sealed = cipher.encrypt(number.to_bytes(12), b"payload", None)
-        assert client.seal_frame(b"payload") == len(sealed).to_bytes(4) + sealed
-
-
-@pytest.mark.parametrize(("ours", "theirs"), [(sealed_ring, gcm_ring), (gcm_ring, sealed_ring)])
-def test_a_server_follows_the_cipher_of_the_hello(ours: Make, theirs: Make) -> None:
-    client, server = StreamSession(ours(), server=False), StreamSession(theirs(), server=True)
-    client.feed(server.feed(client.client_hello()))
-    server.feed(client.seal_frame(b"payload"))
-    assert server.next() == b"payload"
-
-
 def test_a_stream_that_is_restored_from_a_snapshot_repeats_no_key_stream() -> None:
     frames = []
     for payload in (bytes(40) + b"lost", bytes(40) + b"anew"):
@@ -295,7 +266,7 @@ def test_frames_out_of_place_do_not_open(change: str) -> None:
         "altered": one[:-1] + bytes((one[-1] ^ 1,)),
     }[change]
     server.feed(received)
-    with pytest.raises(RemoteProtocolError, match="a frame that fails authentication"):
+    with pytest.raises(RemoteProtocolError, match="a message that fails authentication"):
         drained(server)
     assert not server.ready
     assert server.next() is None

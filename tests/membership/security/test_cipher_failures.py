@@ -10,12 +10,11 @@ from typing import NoReturn
 import pytest
 import trio
 import trio.testing
-from cryptography.exceptions import UnsupportedAlgorithm
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership import Key, Keyring, Membership, open_membership
 from pyminuteman.membership.errors import MembershipError
-from pyminuteman.membership.security import siv
+from pyminuteman.membership.security.cipher import cipher_failure
 from pyminuteman.membership.security.sealing import SealedLane
 from tests.conftest import ROOT
 from tests.membership.pulses import KEY
@@ -103,11 +102,11 @@ with ExitStack() as stack:
 
 
 def refuse(*_: object) -> NoReturn:
-    raise UnsupportedAlgorithm("no such cipher")
+    raise cipher_failure("no such cipher")
 
 
 def member(number: int, network: MemoryNetwork) -> AbstractAsyncContextManager[Membership]:
-    """A custom transport has no pulse, so the package ``cryptography`` seals its datagrams."""
+    """A custom transport has no pulse, so its datagrams are sealed through Python."""
     return open_membership(
         name=f"node{number}",
         transport=network.transport(Endpoint("127.0.0.1", number)),
@@ -118,17 +117,9 @@ def member(number: int, network: MemoryNetwork) -> AbstractAsyncContextManager[M
 
 @pytest.mark.trio
 @pytest.mark.parametrize("cause", ["no such cipher", "it cannot open what it has sealed"])
-async def test_the_cipher_of_python_is_checked_too(monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
+async def test_the_cipher_is_checked_without_a_pulse_too(monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
     monkeypatch.setattr(SealedLane, "_open", refuse if cause == "no such cipher" else lambda *_: "forged")
     with pytest.raises(MembershipError, match=cause):
-        async with member(1, MemoryNetwork()):
-            pass
-
-
-@pytest.mark.trio
-async def test_a_node_does_not_fall_back_to_gcm_if_libcrypto_lacks_siv(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(siv, "AESSIV", refuse)
-    with pytest.raises(MembershipError, match=r"no such cipher.* FIPS lacks AES-256-SIV"):
         async with member(1, MemoryNetwork()):
             pass
 

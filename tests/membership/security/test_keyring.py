@@ -16,7 +16,6 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.errors import KeyringError
 from pyminuteman.membership.security import keyring as keyring_module
-from pyminuteman.membership.security import sealing
 from pyminuteman.membership.security.keyring import KEYS_MAX, REASONS, Key, Keyring, Opened, PlainRing
 from pyminuteman.membership.security.keys import parse_key_id
 from pyminuteman.membership.security.replay import ReplayWindow, ReplayWindows
@@ -49,14 +48,7 @@ def native(make: Make) -> Make:
     return made
 
 
-def gcm_ring(*keys: Key, cluster: str = "test", **settings: object) -> Keyring:
-    """A ring that seals for members of 0.10.0."""
-    ring = sealed_ring(*keys, cluster=cluster, **settings)
-    ring.use_gcm(is_used=True)
-    return ring
-
-
-WITH_KEYS = [sealed_ring, native(sealed_ring), gcm_ring, native(gcm_ring)]
+WITH_KEYS = [sealed_ring, native(sealed_ring)]
 both = pytest.mark.parametrize("ring", [*WITH_KEYS, plain_ring, native(plain_ring)])
 with_keys = pytest.mark.parametrize("make", WITH_KEYS)
 
@@ -166,9 +158,8 @@ def test_any_kind_of_buffer_is_opened(ring: Make, kind: Callable[[bytes], bytes]
 def test_the_bytes_of_a_datagram_stay_what_they_are() -> None:
     header = f"{BOOT.hex()} 0000000000000001"
     sealed = f"a5 703f8c30 {header} 884dc573ab013b8d68edb87b3ea931ac d9898a8a03"
-    older = f"a1 703f8c30 {header} 0e81102b6c a891695b902f6c31ae11833a4fb06bd7"
     unsealed = f"b1 b13badf7bf780001 {header} {b'plain'.hex()}"
-    for make, expected in ((sealed_ring, sealed), (gcm_ring, older), (plain_ring, unsealed)):
+    for make, expected in ((sealed_ring, sealed), (plain_ring, unsealed)):
         assert make(boot=BOOT).seal(b"plain").hex() == expected.replace(" ", "")
         assert native(make)(boot=BOOT).seal(b"plain").hex() == expected.replace(" ", "")
 
@@ -194,11 +185,11 @@ def test_each_process_has_a_boot_id_of_its_own(ring: Make) -> None:
 
 
 @with_keys
-def test_a_subkey_belongs_to_one_process_so_that_no_nonce_is_used_twice_under_it(make: Make) -> None:
+def test_no_two_datagrams_are_encrypted_alike(make: Make) -> None:
     one, other = make(boot=b"a" * 12), make(boot=b"b" * 12)
     # Without the header and the tag, which differ even if the key and the nonce are the same.
     sealed = [ring.seal(b"the same plain text") for ring in (one, other) for _ in range(50)]
-    encrypted = {datagram[41:] if datagram[0] == 0xA5 else datagram[25:-16] for datagram in sealed}
+    encrypted = {datagram[41:] for datagram in sealed}
     assert len(encrypted) == 100
 
 
@@ -221,15 +212,6 @@ def test_a_ring_holds_no_more_senders_than_it_may(ring: Make) -> None:
     assert ours.open_hello(first.seal_hello(b"hello")[1])
     assert ours.counters["senders_forgotten"] == 1, "datagrams and hellos add to one counter"
     assert ours.open(old), "who was forgotten is not known to have said it"
-
-
-def test_no_more_subkeys_are_kept_than_may_be(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sealing, "_CIPHERS_MAX", 2)
-    ours, others = sealed_ring(), [gcm_ring() for _ in range(3)]
-    for _ in range(2):
-        for other in others:
-            assert ours.open(other.seal(b"x"))
-    assert len(ours._datagrams._ciphers) == 2  # type: ignore[attr-defined]
 
 
 @both
@@ -262,9 +244,7 @@ def test_hellos_are_not_datagrams(ring: Make) -> None:
 
 
 def test_a_hello_is_not_opened_as_a_datagram_even_when_its_first_byte_says_so() -> None:
-    for form in (b"\xa1", b"\xa5"):
-        for theirs in (sealed_ring(), gcm_ring()):
-            assert refused(sealed_ring(), form + theirs.seal_hello(b"hello")[1][1:]) == "forged"
+    assert refused(sealed_ring(), b"\xa5" + sealed_ring().seal_hello(b"hello")[1][1:]) == "forged"
 
 
 # -- rotation ----------------------------------------------------------------------------------------------------------
@@ -323,7 +303,7 @@ def test_a_key_that_is_removed_opens_nothing_any_more() -> None:
     assert ours.open(theirs.seal(b"x"))
     ours.remove(B.id)
     assert refused(ours, theirs.seal(b"x")) == "unknown_key"
-    assert not ours._datagrams._ciphers  # type: ignore[attr-defined]
+    assert not ours._datagrams._sivs  # type: ignore[attr-defined]
     theirs.install(A)
     theirs.use(A.id)
     assert ours.open(theirs.seal(b"x")), "the counter goes on under the other key"

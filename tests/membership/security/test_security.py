@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import ast
 import gc
-import hmac
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 
 import msgpack
 import pytest
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -21,7 +19,6 @@ from pyminuteman.membership.driver.stream_session import StreamSession
 from pyminuteman.membership.errors import KeyringError, MembershipError, RemoteProtocolError
 from pyminuteman.membership.messages import Heartbeat, Probe, Records
 from pyminuteman.membership.records import EncodedRecord, Record
-from pyminuteman.membership.security import sealing
 from pyminuteman.membership.security.cipher_check import check_cipher
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing
 from pyminuteman.membership.security.sealing import COUNTER_MAX
@@ -42,21 +39,8 @@ def native_ring(key: Key = A, cluster: str = "test") -> Keyring:
     return made
 
 
-def gcm_ring(key: Key = A, cluster: str = "test") -> Keyring:
-    """A ring that seals for members of 0.10.0."""
-    made = ring(key, cluster)
-    made.use_gcm(is_used=True)
-    return made
-
-
-def native_gcm_ring(key: Key = A, cluster: str = "test") -> Keyring:
-    made = gcm_ring(key, cluster)
-    made.native()
-    return made
-
-
 Make = Callable[..., Keyring]
-both = pytest.mark.parametrize("ring", [ring, native_ring, gcm_ring, native_gcm_ring])
+both = pytest.mark.parametrize("ring", [ring, native_ring])
 
 
 def refused(ours: Keyring | PlainRing, data: bytes) -> str:
@@ -116,9 +100,8 @@ def test_row_1_every_prefix_of_a_datagram_is_refused_and_every_byte_too_many(rin
 @given(st.binary(max_size=1300))
 def test_row_1_nobody_without_the_key_is_heard(data: bytes) -> None:
     ours = ring()
-    for form in (b"\xa1", b"\xa5"):
-        for forged in (data, form + data, form + A.id + data, form + A.id + b"b" * 12 + b"\0" * 7 + b"\1" + data):
-            assert ours.open(forged) is None
+    for header in (b"", b"\xa5", b"\xa5" + A.id, b"\xa5" + A.id + b"b" * 12 + b"\0" * 7 + b"\1"):
+        assert ours.open(header + data) is None
 
 
 @both
@@ -134,20 +117,7 @@ def test_row_1_a_keyring_refuses_what_is_not_sealed_and_the_reverse(ring: Make) 
     plain = PlainRing(cluster="test")
     assert refused(ring(), plain.seal(PAYLOAD)) == "format"
     assert refused(plain, ring().seal(PAYLOAD)) == "format"
-
-
-def test_row_1_sealing_with_gcm_is_as_the_document_says() -> None:
-    """The recipe of docs/internals/wire.md, written once more with the standard library's HMAC."""
-    theirs = Keyring([A], cluster="test", boot=b"twelve bytes")
-    theirs.use_gcm(is_used=True)
-    sealed = theirs.seal(PAYLOAD)
-    extracted = hmac.digest(b"twelve bytes", b"a" * 32, "sha256")
-    subkey = hmac.digest(extracted, b"pyminuteman datagram\0test\1", "sha256")
-    assert (
-        sealed[:25]
-        == b"\xa1" + hmac.digest(b"a" * 32, b"pyminuteman key id", "sha256")[:4] + b"twelve bytes" + bytes(7) + b"\1"
-    )
-    assert AESGCM(subkey).decrypt(bytes(4) + sealed[17:25], sealed[25:], sealed[:25] + b"test") == PAYLOAD
+    assert refused(ring(), b"\xa1" + ring().seal(PAYLOAD)[1:]) == "format", "the probes of 0.11.0 must not pass for forgeries"
 
 
 # -- 2: replay ---------------------------------------------------------------------------------------------------------
@@ -327,9 +297,9 @@ def test_row_5_nothing_is_ever_decompressed() -> None:
 @pytest.mark.parametrize("counter", [0, COUNTER_MAX + 1, 2**63, 2**64 - 1])
 @both
 def test_row_6_a_counter_out_of_range_is_refused_even_with_the_key(ring: Make, counter: int) -> None:
-    header = b"\xa1" + A.id + b"b" * 12 + counter.to_bytes(8, "big")
-    subkey = A.derive(b"b" * 12, b"pyminuteman datagram\0test")
-    assert refused(ring(), header + subkey.encrypt(bytes(4) + header[17:], PAYLOAD, header + b"test")) == "counter"
+    header = b"\xa5" + A.id + b"b" * 12 + counter.to_bytes(8, "big")
+    subkey = A.derive_siv(b"", b"pyminuteman siv datagram\0test")
+    assert refused(ring(), header + subkey.encrypt(header + b"test", PAYLOAD)) == "counter"
 
 
 def test_row_6_one_process_at_the_end_of_its_counter_silences_only_itself() -> None:
@@ -350,27 +320,24 @@ def test_row_6_the_highest_epoch_and_version_are_read_as_any_others() -> None:
 # -- 7: tables that grow -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("form", [b"\xa1", b"\xa5"])
-def test_row_7_forged_datagrams_leave_nothing_behind(form: bytes) -> None:
+def test_row_7_forged_datagrams_leave_nothing_behind() -> None:
     ours, number = ring(), 0
 
     def forge() -> None:
         nonlocal number
         number += 1
-        assert ours.open(form + A.id + number.to_bytes(12, "big") + bytes(7) + b"\1" + bytes(60)) is None
+        assert ours.open(b"\xa5" + A.id + number.to_bytes(12, "big") + bytes(7) + b"\1" + bytes(60)) is None
 
     assert kept(forge, 2000) < 3000
     assert ours.counters["forged"] == number
     assert len(ours._datagrams._windows) == 0
 
 
-def test_row_7_senders_with_the_key_are_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sealing, "_CIPHERS_MAX", 10)
+def test_row_7_senders_with_the_key_are_bounded_too() -> None:
     ours = ring(senders_max=10)
 
     def restart() -> None:
         assert ours.open(ring().seal(b"x"))
-        assert ours.open(gcm_ring().seal(b"x"))
 
     for _ in range(20):
         restart()
@@ -468,7 +435,6 @@ def test_a_libcrypto_without_the_cipher_is_an_error_that_says_where_to_look(monk
     def unsupported() -> Key:
         raise ValueError("unsupported")
 
-    ring = Keyring([Key.generate()], cluster="test")
     monkeypatch.setattr(Key, "generate", unsupported)
     with pytest.raises(MembershipError, match=r"\(unsupported\)\. It must be .*openssl\.cnf"):
-        check_cipher(ring, native=False)
+        check_cipher()

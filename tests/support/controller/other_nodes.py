@@ -37,7 +37,7 @@ def lapse(node: Node, owner: NodeId = OTHER, **changed) -> None:
 def copy_of(claims, rank: Rank | None, owner: NodeId = OTHER) -> dict[str, bytes]:
     """What a node publishes of an absent one. Without a rank, it is what 0.2.0 has stored."""
     copies = {f"{ORPHAN}{owner}/{key}": value for key, value in claims.items()}
-    return copies if rank is None else copies | {ABSENT: b"", f"{ABSENT}{owner}": Notice(rank, 1, ("file",)).encode()}
+    return copies if rank is None else copies | {f"{ABSENT}{owner}": Notice(rank, 1, ("file",)).encode()}
 
 
 def publish(node: Node) -> None:

@@ -41,13 +41,13 @@ def test_a_name_that_live_nodes_share_is_a_problem() -> None:
 
 
 @pytest.mark.parametrize(
-    ("release", "is_named"), [(None, True), ("0.9.0", True), ("0.10.0", False), ("0.11.0.dev1", False), ("1.0.0", False)]
+    ("release", "is_named"), [(None, True), ("0.9.0", True), ("0.10.1", True), ("0.11.0.dev1", False), ("1.0.0", False)]
 )
 def test_a_live_member_of_too_old_a_release_is_named(release: str | None, is_named: bool) -> None:
     members = {
         node: replace(member, record=replace(member.record, release=release)) for node, member in observation().members.items()
     }
-    said = [text for text in texts("member", observation(members=members)) if "older than 0.10.0" in text]
+    said = [text for text in texts("member", observation(members=members)) if "older than 0.11.0" in text]
     assert [text.partition(" is older")[0] for text in said] == ["the release on two"] * is_named
 
 

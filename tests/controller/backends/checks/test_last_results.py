@@ -50,7 +50,7 @@ def left_alone(entries) -> Node:
 def entries_of(node: Node) -> dict[str, bytes]:
     node.controller.steering.checks()
     entries = node.controller.orphans.entries | node.controller.steering.entries({})
-    return {key: value for key, value in entries.items() if not key.startswith(OFF) and key != ABSENT}
+    return {key: value for key, value in entries.items() if not key.startswith(OFF)}
 
 
 @BOTH_KINDS
