@@ -1,7 +1,5 @@
 """Which version and packet filter a benchmark measures in a guest. Users get nftables, so a guest without it is refused."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from functools import cache

@@ -3,8 +3,6 @@
 The entries are UDP flows to services of their own, because a guest makes too few TCP connections before the first ones expire.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """An option that chooses some of what a benchmark knows."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Collection
 

@@ -8,8 +8,6 @@ Connections are made of single SYNs that nobody answers, from many addresses, by
 are not.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import socket

@@ -9,8 +9,6 @@ held before the first diff. Instructions: callgrind over the whole process, with
 difference. Runs natively; no IPVS is touched.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

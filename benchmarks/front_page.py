@@ -1,7 +1,5 @@
 """The figures in the project's README. Only a sound run gets there; what went wrong in another is for its page of results."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path

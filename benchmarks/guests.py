@@ -1,7 +1,5 @@
 """What a benchmark says when its guest fails."""
 
-from __future__ import annotations
-
 from pyminuteman.testing.guest import DIED, TIMED_OUT
 
 _LAST_CHARACTERS = 4000

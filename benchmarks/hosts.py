@@ -1,7 +1,5 @@
 """Hosts of a `DaemonCluster` for the benchmarks with traffic: daemons with default settings, and a look at their kernels."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

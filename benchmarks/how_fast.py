@@ -3,8 +3,6 @@
 ``python -m benchmarks.how_fast`` prints it, and ``--save`` writes it into the README. Both refuse if a run was not sound.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """What something was measured on, and when."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

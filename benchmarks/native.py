@@ -11,8 +11,6 @@ ipvsadm cannot be made to send something else. For each change it opens a socket
 that, which is less than ipvsadm does.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ Above, what changes cost without the guest (an estimate, see native.py); below, 
 Where a table is there before the change (W4, W5, W8), ``converge`` goes from the cache: ``audit=False``.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -9,8 +9,6 @@ late again, also when the watcher is SCHED_IDLE: what it has begun holds up othe
 looks.
 """
 
-from __future__ import annotations
-
 import select
 import subprocess
 import sys

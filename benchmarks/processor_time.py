@@ -1,7 +1,5 @@
 """The processor time that another process has used."""
 
-from __future__ import annotations
-
 import time
 
 _CPUCLOCK_SCHED = 2

@@ -8,8 +8,6 @@ It prints a table, or JSON with ``-o json``. A run of everything takes about ten
 ``results/reconcile.*``.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -3,8 +3,6 @@
 Reads ``results/reconcile.json``, so that the words can change without measuring again.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

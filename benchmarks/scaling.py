@@ -9,8 +9,6 @@ stay), and writes them to ``size.md`` there and to the manual. Each size runs in
 that process's. Method: docs/internals/simulation.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

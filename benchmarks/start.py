@@ -1,7 +1,5 @@
 """Measure the processor time (user and system) that a command uses before it prints its first line."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

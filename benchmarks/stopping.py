@@ -1,7 +1,5 @@
 """How a benchmark is stopped."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from types import FrameType

@@ -1,7 +1,5 @@
 """Markdown tables, and the places in pages that they are written into."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

@@ -5,8 +5,6 @@ TCP 10.0.0.1 + s, port 80, scheduler wlc; destination ``n``, counted through all
 masquerade, weight 1 + n % 9.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 SERVICE_ADDRESS = 0x0A000001

@@ -12,8 +12,6 @@ Steps of a script, apart by commas: kill N, freeze N, thaw N, leave N, revive N,
 which waits until all that run see all that run. It ends when they are done.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

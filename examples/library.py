@@ -4,8 +4,6 @@ Both members are on this machine, and the table is a double in memory, so neithe
 checkers pass this file in their strictest mode.
 """
 
-from __future__ import annotations
-
 import socket
 import tempfile
 from ipaddress import ip_address, ip_network

@@ -1,7 +1,5 @@
 """``python -m pyminuteman``: the command ``minuteman``."""
 
-from __future__ import annotations
-
 import sys
 
 from pyminuteman.cli import main

@@ -4,8 +4,6 @@ Pure. :mod:`ipaddress` objects are accepted wherever a string is. Strings are pa
 is eight times faster: that matters with 100,000 destinations.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network

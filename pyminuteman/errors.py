@@ -1,7 +1,5 @@
 """The base exception, and the exceptions that all layers share. Pure."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

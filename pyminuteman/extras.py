@@ -9,8 +9,6 @@ If blocks are nested, the outermost extra that brings the missing module is name
 asked for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec

@@ -1,8 +1,6 @@
 """Addresses and endpoints as text."""
 
 # ruff: noqa: S104 - addresses to parse, none to bind
-from __future__ import annotations
-
 import ipaddress
 
 import pytest

@@ -1,7 +1,5 @@
 """The root of the errors."""
 
-from __future__ import annotations
-
 import copy
 import importlib
 import inspect

@@ -1,7 +1,5 @@
 """A missing optional dependency is named, with the command that installs it."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

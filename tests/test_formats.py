@@ -1,7 +1,5 @@
 """What earlier releases stored or sent still opens, whole. The samples are in data/formats."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from contextlib import closing

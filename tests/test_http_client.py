@@ -3,8 +3,6 @@
 The tests cover whom it talks to, how long, how much it reads, and what it never says.
 """
 
-from __future__ import annotations
-
 import gc
 import gzip
 import json

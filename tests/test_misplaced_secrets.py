@@ -1,7 +1,5 @@
 """A secret in the wrong place is not repeated, and the message still says where the mistake is."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Titles and reasons take the text that people paste, and every interface shows it unchanged."""
 
-from __future__ import annotations
-
 import json
 
 import msgpack

@@ -1,7 +1,5 @@
 """Every promised function, method and constructor can be called with promised names alone, or the page says that it cannot."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re

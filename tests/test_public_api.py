@@ -1,7 +1,5 @@
 """The public names: listed, re-exported from one place, typed, documented; and importing them is cheap."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import pkgutil

@@ -1,7 +1,5 @@
 """No password or token reaches a log at any level, an error, a repr, or a source's name or status."""
 
-from __future__ import annotations
-
 import json
 import logging
 import traceback

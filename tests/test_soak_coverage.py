@@ -1,7 +1,5 @@
 """The soak changes every option of a VIP and every setting of a host, or says why it does not."""
 
-from __future__ import annotations
-
 import json
 from importlib.resources import files
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Rules of the package's structure that its layers (``.importlinter``) do not say."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tokenize

@@ -1,7 +1,5 @@
 """Fails, and shows the difference, where the C sources are not as clang-format would have them; `--fix` puts them right."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

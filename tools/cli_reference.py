@@ -3,8 +3,6 @@
 Usage: python tools/cli_reference.py > docs/reference/command-line.md. A test holds the page to this.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import Counter

@@ -5,8 +5,6 @@ values stay), and the JSON Schema in the package.
 With ``--check`` nothing is written, and the exit code is 1 when something is out of date.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

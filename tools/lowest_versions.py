@@ -3,8 +3,6 @@
 Usage: python tools/lowest_versions.py > FILE
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

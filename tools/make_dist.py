@@ -4,8 +4,6 @@ The wheel runs on every Linux of this machine's architecture whose C library is 
 which.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -5,8 +5,6 @@ are written by hand, in docs/man. Completion scripts are click's own: they ask t
 this when a wheel is built.
 """
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import os

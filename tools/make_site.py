@@ -7,8 +7,6 @@ The pages are plain Markdown, so Sphinx reads a copy to which this adds what onl
 - Each public module gets a page.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import os

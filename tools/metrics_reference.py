@@ -1,7 +1,5 @@
 """Print docs/reference/metrics.md's tables: python tools/metrics_reference.py > docs/reference/metrics.md."""
 
-from __future__ import annotations
-
 import re
 import sys
 

@@ -4,8 +4,6 @@ Cosmic Ray changes files on disk, so everything happens in a temporary copy of t
 mutant, which would take days. This script draws a sample, and hands each mutant to Cosmic Ray's worker function.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

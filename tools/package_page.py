@@ -4,8 +4,6 @@ The description is the README without its pictures and relative links, which lea
 that of the repository that the package is built from.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from email.parser import HeaderParser

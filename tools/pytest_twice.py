@@ -4,8 +4,6 @@ A test that passes alone was probably starved by its neighbours, and does not fa
 product may be at fault. A test without the mark ``real_time`` that fails once has failed.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A Sphinx extension that shows the library's docstrings and signatures as a caller needs them."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re
@@ -15,6 +13,7 @@ from sphinx.application import Sphinx
 from sphinx.ext.napoleon import Config
 from sphinx.ext.napoleon.docstring import GoogleDocstring
 from sphinx.util.inspect import object_description
+from sphinx.util.typing import stringify_annotation
 
 _STYLE: Final = Config(napoleon_use_ivar=True)
 _DEFAULT_MAX_CHARACTERS: Final = 40
@@ -38,7 +37,7 @@ def _correct_signature(*event: Any) -> tuple[str, str] | None:
     if not arguments:
         return None
     if inspect.isfunction(function) and hasattr(function, "__signature__"):  # Sphinx takes the result of the wrapper, Any
-        result = function.__signature__.return_annotation
+        result = stringify_annotation(function.__signature__.return_annotation, "smart")
     if _is_generator(inspect.unwrap(function)) and not _is_generator(function):  # a decorator made a context manager of it
         result = re.sub(r"^[~\w.]*?(Async)?Iterator\[", r"~contextlib.Abstract\1ContextManager[", result)
     return _without_long_defaults(arguments, function), result

@@ -5,8 +5,6 @@ that browsers understand only with an import map, and an import map would be an 
 it. `vendor.json` records versions, licences, sources and hashes; a test compares them with the files.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

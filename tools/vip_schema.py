@@ -3,8 +3,6 @@
 The rest of it is edited by hand.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

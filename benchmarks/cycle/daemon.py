@@ -1,7 +1,5 @@
 """The lanes of the daemon: its start, a change in a push or in a file, and how long requests wait during a large push."""
 
-from __future__ import annotations
-
 import json
 import select
 import socket

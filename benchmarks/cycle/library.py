@@ -1,7 +1,5 @@
 """The lanes of the library: the first load, some changes and a restart of a program in ``program.py``."""
 
-from __future__ import annotations
-
 import json
 import select
 import socket

@@ -1,7 +1,5 @@
 """The lanes of HAProxy and keepalived: how long they take to start with the table, and their memory."""
 
-from __future__ import annotations
-
 import math
 import socket
 import time

@@ -1,7 +1,5 @@
 """What is measured: the lanes, and the sizes at which each of them runs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import product
 

@@ -6,8 +6,6 @@ A program prints its clocks when its imports are done, and whenever the kernel h
 standard input makes it read the document again. Another checkout's Python runs this file too, so it imports no other benchmark.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -3,8 +3,6 @@
 ``python -m benchmarks.cycle.report --save`` writes them again from ``results/cycle.json``.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Mapping

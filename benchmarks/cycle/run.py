@@ -3,8 +3,6 @@
 README.md describes the method. The benchmark needs root. A full run of this checkout also writes ``results/cycle.*``.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

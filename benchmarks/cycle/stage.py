@@ -1,7 +1,5 @@
 """What all lanes have in common: two hosts, a table of VIPs, and the ways to watch the balancer's process from outside."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

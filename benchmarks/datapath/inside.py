@@ -4,8 +4,6 @@ python -m benchmarks.datapath.inside paths ROUNDS LANE...
 python -m benchmarks.datapath.inside daemon
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import sys

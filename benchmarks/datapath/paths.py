@@ -1,7 +1,5 @@
 """The hosts of the measurement. They are in a guest, whose end tidies up."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The other ways to give a host a VIP: plain IPVS, DNAT with nftables, and HAProxy."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What is compared: the paths from a client to a server, and the loads that are sent along them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -3,8 +3,6 @@
 ``python -m benchmarks.datapath.report --save`` writes them again from ``results/datapath.json``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path

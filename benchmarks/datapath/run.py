@@ -3,8 +3,6 @@
 Prints tables; a run of everything also writes results/.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -5,8 +5,6 @@ It answers POLL late, and STREAM never. Signals make it misbehave.
 A `LimitedBackend` behaves well, but can serve only so many requests a second.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sched
 import selectors

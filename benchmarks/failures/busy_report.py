@@ -1,7 +1,5 @@
 """The table of faults on a busy host."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

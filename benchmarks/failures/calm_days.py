@@ -1,7 +1,5 @@
 """One day on which nothing is broken, in a guest: `python -m benchmarks.failures.calm_days DAY` prints its figures as JSON."""
 
-from __future__ import annotations
-
 import json
 import platform
 import sys

@@ -3,8 +3,6 @@
 ``python -m benchmarks.failures.calm_days_report --save`` writes it again from ``results/calm_days.json``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The client of one lane: it begins requests at a steady rate, whatever becomes of them, and never tries one again."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Days on which nothing is broken. Every backend is healthy, so a balancer can do no better than to leave its table alone."""
 
-from __future__ import annotations
-
 import multiprocessing
 import signal
 from collections.abc import Sequence

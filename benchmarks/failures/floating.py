@@ -3,8 +3,6 @@
 `python -m benchmarks.failures.floating FAULT` prints its figures as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import platform

@@ -1,7 +1,5 @@
 """What happens to the holder of the floating addresses. Each fault hits our daemon and keepalived alike."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 ``python -m benchmarks.failures.floating_report --save`` writes them again from ``results/floating.json``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

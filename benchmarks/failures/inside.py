@@ -1,7 +1,5 @@
 """One scenario in a guest: `python -m benchmarks.failures.inside SCENARIO LANE...` prints its figures as JSON."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import multiprocessing

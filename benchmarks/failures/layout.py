@@ -1,7 +1,5 @@
 """Who is where: the hosts, the lanes, and the load that every scenario has."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 BACKENDS = (0, 1, 2, 3)

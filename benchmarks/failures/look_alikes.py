@@ -1,7 +1,5 @@
 """Innocent clients whose connections get no prompt answer, as if the backend were broken. They run beside a lane's client."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Awaitable, Callable, Sequence

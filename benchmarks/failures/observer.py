@@ -1,7 +1,5 @@
 """A machine on the LAN that keeps asking by ARP who has some addresses. It believes neither our status nor keepalived's."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The configurations of HAProxy and keepalived, with checks timed by the daemon's defaults."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from benchmarks.failures.layout import FLOATING_LANES, LANES, Lane

@@ -3,8 +3,6 @@
 ``python -m benchmarks.failures.report --save`` writes them again from ``results/failures.json``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path

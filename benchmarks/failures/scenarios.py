@@ -3,8 +3,6 @@
 The function's name is the scenario's. It is called while the clients run, and they go on until `seconds` after its start.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from dataclasses import dataclass

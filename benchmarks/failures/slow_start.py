@@ -1,7 +1,5 @@
 """A fourth backend joins three warm ones, in a guest: `python -m benchmarks.failures.slow_start` prints its share as JSON."""
 
-from __future__ import annotations
-
 import json
 import platform
 import tempfile

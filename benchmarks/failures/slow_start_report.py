@@ -3,8 +3,6 @@
 ``python -m benchmarks.failures.slow_start_report --save`` writes it again from ``results/slow_start.json``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from itertools import groupby, pairwise

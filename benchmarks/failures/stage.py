@@ -1,7 +1,5 @@
 """The hosts of one scenario, and what can be done to them. It runs in a guest, whose end tidies up."""
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import os

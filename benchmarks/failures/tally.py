@@ -1,7 +1,5 @@
 """From the requests of one lane to its figures. No clock and no socket."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The daemons are on this machine, each in a network namespace of its own, and their kernels' tables are in a guest.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -8,8 +8,6 @@ One thread and one selector stand for all schedules. A request begins when its t
 request was meant to begin; when it really did is in the row, too.
 """
 
-from __future__ import annotations
-
 import errno
 import heapq
 import json

@@ -1,7 +1,5 @@
 """What processes cost, and how busy a kernel is: read from `/proc`, before and after."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

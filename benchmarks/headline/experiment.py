@@ -1,7 +1,5 @@
 """What one run of the experiment is: how many nodes and tasks, what happens when, and who dies."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import asdict, dataclass
 from typing import Any, Literal, Self

@@ -1,7 +1,5 @@
 """From what one run recorded to the figures that are shown. No measuring here, and no words."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

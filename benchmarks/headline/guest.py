@@ -5,8 +5,6 @@ takes one connection. It goes on at each line that comes there, and answers with
 nodes that the line names panic; what became of the requests.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """The guest as the machine sees it: it is booted on the daemons' Ethernet segment, and its IPVS tables are read."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

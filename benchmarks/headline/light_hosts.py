@@ -3,8 +3,6 @@
 They find and report deaths as daemons do, and leave the cores to the one daemon that is measured. Nothing in them is scripted.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from dataclasses import replace

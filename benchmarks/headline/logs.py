@@ -1,7 +1,5 @@
 """What daemons log, as far as it tells when something happened."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """The picture: every request of two runs, over time; above with daemons, below with the same tables and no daemons."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

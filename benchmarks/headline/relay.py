@@ -6,8 +6,6 @@ Netlink does not leave a kernel, but its datagrams mean the same to whoever hand
 knows by the address that they come from.
 """
 
-from __future__ import annotations
-
 import contextlib
 import runpy
 import signal

@@ -5,8 +5,6 @@ user-mode-linux guest. README.md describes the method. The benchmark needs root 
 with ``--quick``.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@
 life of a program on standard output, and what it is doing on standard error.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

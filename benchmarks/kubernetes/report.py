@@ -3,8 +3,6 @@
 ``python -m benchmarks.kubernetes.report --save`` writes them again from ``results/kubernetes.json``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

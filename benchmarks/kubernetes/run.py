@@ -3,8 +3,6 @@
 Prints tables; a run of everything also writes results/ and the figures in the page.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

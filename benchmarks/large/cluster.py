@@ -1,7 +1,5 @@
 """One real daemon among played nodes, and the checks that it agrees with them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The real daemon, whose IPVS table is in a guest."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -3,8 +3,6 @@
 An event may return the processor seconds that the daemon used until its kernel had the change.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from statistics import median

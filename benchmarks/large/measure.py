@@ -1,7 +1,5 @@
 """Takes one cluster through the events, and notes what each costs the daemon."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The played nodes' part in the membership: their links, and the records that report changes of them."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The daemon's neighbours. They are the only played nodes with sockets, and pass on what all others say."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The played hosts as the daemon's probes find them. One namespace has all their addresses."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

@@ -3,8 +3,6 @@
 ``python -m benchmarks.large.report --save`` writes them again from ``results/large.json``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 README.md describes the method. The benchmark needs root, and takes about ten minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """The clusters that are measured: their hosts, their backends, and who lists which."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple

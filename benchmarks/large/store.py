@@ -1,7 +1,5 @@
 """The played nodes' entries in the replicated store."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Iterable, Mapping

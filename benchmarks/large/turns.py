@@ -4,8 +4,6 @@
 processor seconds, and the name of the task that used most of them.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Waits until an event has taken effect."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A cluster of one peer: processes in namespaces that can be killed as by a kernel panic, started again, frozen."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

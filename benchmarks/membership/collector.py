@@ -4,8 +4,6 @@ A thread of its own at nice -10: a line that waits to be read while other proces
 lines carry no time of their own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

@@ -1,7 +1,5 @@
 """What does it cost to be a member: processor, memory and packets at rest, and a cold start of the whole cluster?"""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ survivor's first word on each victim is timed from the moment before the first l
 every view becomes complete, one to three seconds pass, and the next five die. Victims are random; the contact is none.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 

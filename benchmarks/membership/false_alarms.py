@@ -4,8 +4,6 @@ Everything that makes a live node look dead for a while: other work on its proce
 packets, deaths elsewhere in quick succession, the death of all neighbours at once.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """From the records of a run to the figures that are shown. No measuring here, and no words."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Who is measured: how a node of each is started, and what its lines mean."""
 
-from __future__ import annotations
-
 import base64
 import compileall
 import contextlib

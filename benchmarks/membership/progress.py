@@ -1,7 +1,5 @@
 """What is going on, on stderr: a line for each thing that is done, and how much of everything that was."""
 
-from __future__ import annotations
-
 import sys
 import time
 

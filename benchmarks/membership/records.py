@@ -1,7 +1,5 @@
 """What is written down of each repetition: plain JSON, raw enough that every table can be made from it again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

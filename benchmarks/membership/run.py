@@ -4,8 +4,6 @@ Forty nodes run on one bridge, each as a process in its own network namespace. T
 turns. README.md describes the method. The benchmark needs root and takes about six minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

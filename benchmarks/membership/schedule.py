@@ -4,8 +4,6 @@ A run goes in blocks. Each block gives each peer a cluster of its own, from cold
 turns on whatever else this machine does meanwhile, and no figure rests on a single start of a cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Iterator
 from dataclasses import dataclass
 

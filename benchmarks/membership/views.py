@@ -3,8 +3,6 @@
 Nodes are numbers here. The truth, against which an alarm is wrong, is the harness's own: it knows whom it killed, and when.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from enum import StrEnum

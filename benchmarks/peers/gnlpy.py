@@ -8,8 +8,6 @@ With ``--noop N`` it does not serve, but prints the seconds that N additions tak
 (see native.py).
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 import time

@@ -1,7 +1,5 @@
 """ipvsadm: ``-R`` with the changes on its input, ``-Sn`` to read. Whole processes are timed, as an administrator has them."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 

@@ -7,8 +7,6 @@
 - ``memory``: the same with ``audit=False``, by the memory of the last call: nothing is read.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -5,8 +5,6 @@ into the guest's memory. With ``--noop N`` it does not serve, but prints the sec
 nothing to do for them (see native.py). ``--noop-from-strings N`` includes building their objects.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from socket import IPPROTO_TCP

@@ -5,8 +5,6 @@ passes); on stdout a line of JSON for each. Only :meth:`Driver.run` is timed: im
 objects are not. A workload that starts from strings times :meth:`Driver.load` instead, which includes building the objects.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Asks one daemon all questions, and notes the processor time that each has cost it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

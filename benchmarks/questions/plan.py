@@ -1,7 +1,5 @@
 """What is asked: every route and every verb, unless a reason is given here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any

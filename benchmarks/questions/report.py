@@ -3,8 +3,6 @@
 ``python -m benchmarks.questions.report --save`` writes them again from ``results/questions.json``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

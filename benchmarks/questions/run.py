@@ -3,8 +3,6 @@
 README.md describes the method. The benchmark needs root. A usual run of this checkout also writes ``results/questions.*``.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """The tables that the daemon is given, as the entries of a pushed document."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count, islice
 from random import Random

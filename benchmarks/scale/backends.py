@@ -1,7 +1,5 @@
 """The backends: one namespace that has all of their addresses, and a few listening sockets in it."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The lane of pyminuteman: a daemon on this machine, whose IPVS table is in a guest."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 from pathlib import Path

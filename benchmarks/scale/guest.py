@@ -3,8 +3,6 @@
 ``python -m benchmarks.scale.guest ADDRESSES`` takes the addresses of the hosts as JSON, and runs until it is killed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """One case from start to end: a balancer settles, is left alone, and then loses four backends."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The lanes of HAProxy and keepalived. Their checks are timed by the daemon's defaults, and their logs tell what is out."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """What is measured: the lanes, the sizes, and the backends of one case."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Network

@@ -3,8 +3,6 @@
 ``python -m benchmarks.scale.report --save`` writes them again from ``results/scale.json``.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 README.md describes the method. The benchmark needs root, and takes at most twelve minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

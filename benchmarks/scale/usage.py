@@ -1,7 +1,5 @@
 """What a balancer has used and done so far, as this machine's kernel counts it."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import time

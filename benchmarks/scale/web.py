@@ -1,7 +1,5 @@
 """The backends of HTTP and HTTPS checks: one HAProxy that answers every request itself."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Who changes what a source reads: writes a VIP into an etcd, a Nomad, or a file that is watched or served."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

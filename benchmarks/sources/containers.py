@@ -6,8 +6,6 @@ README.md describes the method. It needs root and takes ten minutes. ``--save`` 
 ``.md``.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@ a double's, whose reading costs nothing: what reading the kernel takes is anothe
 Run in a process of its own: ``python -m benchmarks.sources.deciding SHAPE REPETITIONS``.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import subprocess

@@ -11,8 +11,6 @@ connection. Each line that comes there is an order in JSON, and is answered with
     {"finish": 1}                   then the other half                                  ["web1", "web2", "", "web1"]
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -5,8 +5,6 @@ published at its address. The IPVS tables are in a guest kernel (:mod:`benchmark
 reach the containers through them.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

@@ -5,8 +5,6 @@ resources, executors that repeat their tasks. Marathon and Consul follow their d
 runs read the same.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from typing import Any

@@ -5,8 +5,6 @@ Runs in a guest, where IPVS is; prints what it came to.
 ``python -m benchmarks.sources.engine_restart 40 published``, or ``host`` for containers in the network of their host.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@
 for each on standard output, and what it is doing on standard error.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -5,8 +5,6 @@ or left. At the end FILE holds the notes, ``[[name, seconds], ...]``. With ``MAR
 double, which takes no time: for machines whose kernel has no IPVS.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -1,7 +1,5 @@
 """What a piece of work takes of memory, as the kernel sees it."""
 
-from __future__ import annotations
-
 import gc
 import re
 from collections.abc import Callable

@@ -5,8 +5,6 @@ that its source calls, in the same order: first the text becomes plain data, the
 in any process of Python. Before each repetition, what the last one made is freed and collected: that is not timed.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import subprocess

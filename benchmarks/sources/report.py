@@ -4,8 +4,6 @@
 without measuring again.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

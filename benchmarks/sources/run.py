@@ -3,8 +3,6 @@
 Under five minutes; ``--quick`` under one. Prints tables; a run of everything also writes results/ and the figures in the pages.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """What a number of measurements come to."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil
 from statistics import median

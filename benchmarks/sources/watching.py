@@ -6,8 +6,6 @@ The guest makes system calls fifty times as dear, and an etcd makes many; so the
 with a double in place of the kernel: all but IPVS's own work is at its true price there.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -6,8 +6,6 @@ Gossip: two nodes on loopback, in one process. etcd: a real one with one member 
 two stores in one process. Between machines each has the network's time besides.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """A node that knows of many backends, as its API sees it: a hundred backends a VIP, a hundred a host, all in its kernel."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field, replace
 

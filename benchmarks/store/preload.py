@@ -9,8 +9,6 @@ This reaches into the replica, deliberately and only here: it changes where thin
 """
 # ruff: noqa: SLF001
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from copy import copy, deepcopy
 from typing import Any

@@ -4,8 +4,6 @@
 measuring again.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from pathlib import Path

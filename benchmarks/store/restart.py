@@ -5,8 +5,6 @@
 Each measurement is a process of its own, with the real driver and a membership on loopback that has nobody to talk to.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sqlite3

@@ -3,8 +3,6 @@
 README.md describes the method. Some four minutes; ``--quick`` under one. Needs no root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -6,8 +6,6 @@ The nodes are the library's own, membership and store, on a virtual clock; each 
 method.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -4,8 +4,6 @@ An entry is one backend: ``vips/tcp:11.0.3.17:80`` is said by whoever runs one, 
 each key. The change that is measured is a task that came back on another port: the same key, 16 bytes of value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

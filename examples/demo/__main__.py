@@ -1,7 +1,5 @@
 """Load balancing with IPVS, live: real traffic, changes under load, and assertions. See docs/demo.md."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 One is a client of that address, and the other is the server behind it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final

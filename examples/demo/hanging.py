@@ -1,7 +1,5 @@
 """What the kernel knows of a request that hangs. A run may never repeat it, so it is read while the request is still open."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pyminuteman.addresses import format_endpoint

@@ -1,7 +1,5 @@
 """The half of the demo that runs where IPVS is, in namespaces of its own; each event is a line of JSON on standard output."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -1,7 +1,5 @@
 """The demo on a terminal: a dashboard that is drawn anew at each tick."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 An open loop: requests start when they are due, whether or not earlier ones were answered, as with many independent users.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ stream of events without end, is passed on as it comes. Nothing but GET is, and 
 the daemons take whoever comes by the relay for root.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import queue

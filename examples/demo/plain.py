@@ -1,7 +1,5 @@
 """The demo without a terminal: plain lines, as they come; and the summary, which both screens end with."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Protocol, TextIO
 

@@ -3,8 +3,6 @@
 Forked, not executed: in a guest kernel a Python start costs a third of a second, a fork some 30 ms.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

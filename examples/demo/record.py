@@ -1,7 +1,5 @@
 """What became of the requests. Pure: numbers in, numbers out."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence

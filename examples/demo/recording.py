@@ -1,7 +1,5 @@
 """The dashboard as a picture that moves: an SVG, which shows each line for as long as it stood on the screen."""
 
-from __future__ import annotations
-
 import io
 from itertools import pairwise
 from pathlib import Path

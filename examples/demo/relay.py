@@ -1,7 +1,5 @@
 """The inner end of the way to the nodes' web pages: what comes by the one channel goes to the daemons' sockets, and back."""
 
-from __future__ import annotations
-
 import os
 import selectors
 import socket

@@ -1,7 +1,5 @@
 """The play: steps, each of which asserts what it shows."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Where the scenario plays: the cluster, the client and the tasks, the clock that ticks meanwhile, and what came of it."""
 
-from __future__ import annotations
-
 import math
 import selectors
 import time

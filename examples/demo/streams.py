@@ -1,7 +1,5 @@
 """Many streams of bytes over one: frames of a number, a length and so many bytes. A frame of no bytes ends its stream."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final

@@ -3,8 +3,6 @@
 Those of one node are containers, where there is a Docker for it.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

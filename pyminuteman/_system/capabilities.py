@@ -5,8 +5,6 @@ with other privileges, a temporary thread (:func:`in_own_thread`) changes its ow
 and exec, and other threads are unaffected.
 """
 
-from __future__ import annotations
-
 import ctypes
 import struct
 import threading

@@ -6,8 +6,6 @@ interpret the command's words. It reports 126 or 127 if the command cannot be st
 was killed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Tells whether files have changed, without reading them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -1,7 +1,5 @@
 """Refuses a Python in FIPS mode. Red Hat's then takes BLAKE2 from OpenSSL, without the arguments that our formats need."""
 
-from __future__ import annotations
-
 import hashlib
 
 from pyminuteman.errors import ConfigurationError

@@ -4,8 +4,6 @@ Close-on-exec does not help with a worker that never calls exec. It would hold t
 lives.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Protocol
 from weakref import WeakSet

@@ -4,8 +4,6 @@ A unix socket listens only after its group and mode are set. A stale socket is r
 alone.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Finds this host's source addresses from its routing table. No packet is sent."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from contextlib import suppress

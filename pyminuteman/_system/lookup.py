@@ -1,7 +1,5 @@
 """Resolves host names with the system's resolver."""
 
-from __future__ import annotations
-
 import socket
 from itertools import islice
 from typing import Final

@@ -4,8 +4,6 @@ While the event loop runs, writes are queued for a thread. Lines that do not fit
 Before that, writes are direct, because no thread may exist yet: see :mod:`pyminuteman.daemon.privileges`.
 """
 
-from __future__ import annotations
-
 import atexit
 import io
 import logging

@@ -1,7 +1,5 @@
 """Tells a missing file from one that this user may not see. ``Path.exists`` gives False for both."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -8,8 +8,6 @@
 All functions block, and are thread safe.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

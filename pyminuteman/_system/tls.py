@@ -1,7 +1,5 @@
 """How this package's clients verify servers."""
 
-from __future__ import annotations
-
 import ssl
 
 

@@ -1,7 +1,5 @@
 """A TLS stream whose memory is freed when its connection ends."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Follows the wall clock, which NTP or an operator may set while a node runs."""
 
-from __future__ import annotations
-
 import time
 
 import trio

@@ -1,7 +1,5 @@
 """Atomic file writes: write a temporary file, fsync, rename. A crash or a full disk leaves the old file intact."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable

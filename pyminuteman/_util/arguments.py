@@ -1,7 +1,5 @@
 """Run-time argument checks, for callers without a type checker. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -1,7 +1,5 @@
 """The checksum of IP, TCP and ICMP. Pure."""
 
-from __future__ import annotations
-
 
 def with_checksum(header: bytes, at: int, pseudo_header: bytes = b"") -> bytes:
     """Fill in the two zero bytes at an offset. The data must have an even length."""

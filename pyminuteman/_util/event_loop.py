@@ -1,7 +1,5 @@
 """A check that the caller runs on trio, as sources, health checks and the store in etcd require outside of a node."""
 
-from __future__ import annotations
-
 import trio
 
 from pyminuteman.errors import NoTrioLoop

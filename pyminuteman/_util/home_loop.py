@@ -1,7 +1,5 @@
 """Lets any thread read an object that runs in a trio loop, and refuses the uses that cannot work."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Lets an object notice that it is a copy in a forked child, where nothing keeps it up to date."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Importing a whole package takes about 0.1 s, and ``minuteman status`` needs only a few of its classes.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module

@@ -3,8 +3,6 @@
 ``with lock`` will not do: Python 3.14 runs signal handlers after it has taken the lock, and before the block has begun.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from threading import RLock
 

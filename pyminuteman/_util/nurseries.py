@@ -1,7 +1,5 @@
 """Nurseries whose exceptions reach the caller as they were raised, not in an exception group."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 

@@ -1,7 +1,5 @@
 """MessagePack: encoding with a small buffer, and checks of decoded values, which raise ValueError."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -3,8 +3,6 @@
 Run one with :func:`at_once` or, on an event loop, with :func:`pyminuteman._util.time_slice.in_slices`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import TypeAlias, TypeVar
 

@@ -1,7 +1,5 @@
 """Small string helpers that all layers share. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

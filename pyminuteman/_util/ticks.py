@@ -4,8 +4,6 @@ Waking an idle process costs several times as much as the little that such a tas
 cold. Tasks that wait for the same moment pay that only once. trio's clock has a random offset, so nodes do not wake together.
 """
 
-from __future__ import annotations
-
 from math import floor
 
 import trio

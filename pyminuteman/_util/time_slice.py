@@ -3,8 +3,6 @@
 A C thread keeps sending heartbeats while the event loop is blocked, usually for five seconds. Then the node is marked down.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

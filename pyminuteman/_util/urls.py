@@ -4,8 +4,6 @@ A login ends at the last ``@`` before the first ``/``, ``?`` or ``#`` (RFC 3986,
 have these characters. So all that precedes the very last ``@`` is hidden, unless a host plainly comes before it.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import unquote

@@ -5,8 +5,6 @@
 3. Locks are Python's own, and reentrant. Only :func:`~pyminuteman._util.locks.holding` takes them.
 """
 
-from __future__ import annotations
-
 import http.client
 import io
 import json

@@ -1,7 +1,5 @@
 """What a client remembers about its push source, so that two programs can share a daemon."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterable
 

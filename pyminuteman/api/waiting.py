@@ -1,7 +1,5 @@
 """What the waits of a node and of the clients have in common: their arguments and their errors. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 from typing import Final

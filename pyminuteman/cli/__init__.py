@@ -3,8 +3,6 @@
 Importing this needs neither click nor rich; they come with the extra ``cli``, and :func:`main` says so when they are missing.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -1,7 +1,5 @@
 """Completion for bash, which splits ``10.0.0.5:80`` into three words and replaces only the last of them."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Any

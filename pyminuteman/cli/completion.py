@@ -3,8 +3,6 @@
 If the daemon denies access or does not answer within half a second, completion is silently empty.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from threading import Thread

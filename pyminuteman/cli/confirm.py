@@ -1,7 +1,5 @@
 """``minuteman confirm``: applies changes that the daemon holds back."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

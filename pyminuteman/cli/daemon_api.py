@@ -1,7 +1,5 @@
 """Requests to the daemon's API, with its socket option."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Codes below 64 are our own; the others follow ``sysexits.h`` and the shells.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from pyminuteman.api.client_errors import DaemonForbidden, DaemonUnreachable

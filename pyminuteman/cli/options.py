@@ -1,7 +1,5 @@
 """Shared options. Every verb imports this module, so it must stay quick to import."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from pathlib import Path

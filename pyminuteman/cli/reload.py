@@ -1,7 +1,5 @@
 """``minuteman reload``: makes the daemon read its configuration again."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The top-level command, which turns errors into one line and an exit code."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

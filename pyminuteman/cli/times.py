@@ -1,7 +1,5 @@
 """Durations and ages, as tables show them. Pure."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

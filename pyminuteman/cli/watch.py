@@ -1,7 +1,5 @@
 """``minuteman watch``: events as they happen."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 :func:`takes_restart` decides this both for reloads and for the configuration reference.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, replace

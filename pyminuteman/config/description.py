@@ -1,7 +1,5 @@
 """The configuration as plain data, for programs and people. Pure."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the configuration from plain data, as TOML holds it. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """What the other settings say against an entry of ``host.ports``. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyminuteman.config.settings import Configuration

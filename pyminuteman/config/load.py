@@ -3,8 +3,6 @@
 Every error names the file, line and key, or the variable or option, and says what is accepted.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator, Mapping

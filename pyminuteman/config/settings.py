@@ -4,8 +4,6 @@ The names here are the keys of the files: ``[node] bind`` is ``config.node.bind`
 from these classes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path

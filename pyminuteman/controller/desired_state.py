@@ -1,7 +1,5 @@
 """Builds the desired state from claims, policy, overrides, health and the reachability of hosts. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Reads this node's tables while something is drained, and keeps its :mod:`~pyminuteman.controller.operators.drain_reports`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final, NoReturn

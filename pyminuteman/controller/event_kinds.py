@@ -1,7 +1,5 @@
 """The kinds of events. The command line lists them too, so this module imports nothing that is slow to load."""
 
-from __future__ import annotations
-
 from typing import Final
 
 KINDS: Final = (

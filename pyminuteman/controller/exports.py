@@ -18,8 +18,6 @@ Every change makes the routers spread all connections anew, and a wrong reason t
 10. A service that the firewall is certain to stop does not keep the address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from enum import Enum, StrEnum, auto
 from math import inf

@@ -15,8 +15,6 @@ The guard compares the desired table with the kernel's. After a boot that is emp
    at its next start. Nor does any other node, unless more nodes have the hold than have declined it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace

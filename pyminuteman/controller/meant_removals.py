@@ -5,8 +5,6 @@
 3. An operator may confirm any other removal, through the store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Final
 

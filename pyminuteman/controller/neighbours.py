@@ -1,7 +1,5 @@
 """Asks a host on one of this host's links for its hardware address. No firewall for TCP keeps it from answering."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

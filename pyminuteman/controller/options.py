@@ -1,7 +1,5 @@
 """The controller's configuration sections: ``[[source]]``, ``[names]``, ``[ipvs]`` and ``[namespaces]``. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from ipaddress import ip_network
 from pathlib import Path

@@ -12,8 +12,6 @@
 The rules, and what they miss, are in docs/internals/connection-outcomes.md.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import Counter

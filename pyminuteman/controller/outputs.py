@@ -1,7 +1,5 @@
 """What the controller has the loop publish. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

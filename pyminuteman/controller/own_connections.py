@@ -1,7 +1,5 @@
 """The connections that this node has made to its own VIPs as a test. They are not counted as clients. Pure."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ To a host that is cut off, all others look dead. It must neither take their floa
 So the link works only while another machine is heard on it, and the gateway is asked because it may be the only one left.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -3,8 +3,6 @@
 IPVS keeps no trace of them (ip_vs_leave in net/netfilter/ipvs/ip_vs_core.c), so the rules report its ICMP errors.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ A node whose kernel will have no VIPs says so in the register ``table-gone/NODE`
 shared value, because it must outlast the lease and reach the nodes that are away at the time.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress

@@ -5,8 +5,6 @@
 3. Its drain stays in the store, and applies again when it returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Mapping
 
 from pyminuteman.addresses import NodeId

@@ -4,8 +4,6 @@ A node that has just started has read no source and met no member. Until it has,
 store and in the kernel. The rules are those of :mod:`pyminuteman.controller.controller`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from itertools import chain
 

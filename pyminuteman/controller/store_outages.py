@@ -1,7 +1,5 @@
 """Lets a node make all its checks itself while the store's server fails, because other nodes' results do not arrive then."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final, NoReturn

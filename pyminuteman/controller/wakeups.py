@@ -4,8 +4,6 @@ News is acted on at once, and a burst of it costs one refresh. But when many nod
 every change. Of those reports the first is followed at once, and the others in a few steps, however many there are.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

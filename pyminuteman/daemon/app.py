@@ -1,7 +1,5 @@
 """The daemon's main function: a node, with configuration files, signals and HTTP around it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import replace

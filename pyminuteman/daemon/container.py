@@ -4,8 +4,6 @@ Only ``MINUTEMAN_CONTAINER``, which our image sets, turns the checks on. Nothing
 unit has a read-only /proc/sys too, and a container can be a whole host that keeps its files.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

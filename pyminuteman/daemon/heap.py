@@ -5,8 +5,6 @@ block is freed. Here threads come and go, and API and kernel replies are large a
 between them and the heap fragments, as `make soak` has shown.
 """
 
-from __future__ import annotations
-
 import gc
 from random import uniform
 from typing import Final

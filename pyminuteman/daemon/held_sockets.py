@@ -3,8 +3,6 @@
 This is the file descriptor store of sd_notify(3) and sd_listen_fds(3). systemd empties it when the service stops for good.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Final

@@ -6,8 +6,6 @@ Watchdog pings come from the event loop. trio runs every runnable task once befo
 tasks get their turn; a blocked loop sends none, and the daemon is restarted.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

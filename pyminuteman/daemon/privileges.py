@@ -7,8 +7,6 @@ empty ambient set, children of a non-root process get no capabilities; a thread 
 as ``nft``, raises them for itself.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -4,8 +4,6 @@ A reload is atomic: everything that can fail or block comes first, then the resu
 A reload that changes nothing writes nothing to the kernel or the store.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

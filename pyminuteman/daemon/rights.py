@@ -1,7 +1,5 @@
 """The capabilities that a daemon keeps when it gives up root."""
 
-from __future__ import annotations
-
 from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.config.settings import Configuration
 from pyminuteman.daemon.privileges import needed

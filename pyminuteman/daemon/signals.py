@@ -1,7 +1,5 @@
 """The daemon's signal handling."""
 
-from __future__ import annotations
-
 import json
 import logging
 import signal

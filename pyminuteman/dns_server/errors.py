@@ -1,7 +1,5 @@
 """The DNS server's errors, which can be imported without dnspython."""
 
-from __future__ import annotations
-
 from pyminuteman.errors import ConfigurationError
 
 

@@ -3,8 +3,6 @@
 With two, musl would ask both at once and take the first answer, which may be the other's "no such name".
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from ipaddress import ip_address

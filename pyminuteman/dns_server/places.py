@@ -1,7 +1,5 @@
 """The places for DNS queries that wait, shared fairly among clients."""
 
-from __future__ import annotations
-
 import trio
 
 

@@ -1,7 +1,5 @@
 """Reads the host's ``resolv.conf`` as glibc does (resolv.conf(5)): whatever is invalid is skipped, and nothing raises."""
 
-from __future__ import annotations
-
 import re
 import socket
 from contextlib import suppress

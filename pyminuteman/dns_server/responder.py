@@ -15,8 +15,6 @@ For a VIP ``foo.marathon`` in the zone ``l4lb.minuteman.internal``:
     _80._tcp.foo.marathon.l4lb.minuteman.internal    SRV       that port, if it is served
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

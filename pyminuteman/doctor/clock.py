@@ -1,7 +1,5 @@
 """Checks whether the machine's clock is synchronised, and whether it jumps."""
 
-from __future__ import annotations
-
 import ctypes
 from time import CLOCK_BOOTTIME, CLOCK_MONOTONIC, CLOCK_REALTIME, clock_gettime
 from typing import Final

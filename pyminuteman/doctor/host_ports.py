@@ -1,7 +1,5 @@
 """Checks that the replies to the clients of ``host.ports`` are forwarded."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

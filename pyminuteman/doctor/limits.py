@@ -3,8 +3,6 @@
 The tables are those of ports, conntrack, IPVS, neighbours, file descriptors and iptables.
 """
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Iterable
 from typing import Final

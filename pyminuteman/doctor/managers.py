@@ -1,7 +1,5 @@
 """Detects other software that manages IPVS tables: two managers of one table undo each other."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping

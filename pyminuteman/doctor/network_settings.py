@@ -1,7 +1,5 @@
 """Checks network settings that other software depends on too: they are reported, never changed."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network, ip_network

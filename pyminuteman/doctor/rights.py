@@ -1,7 +1,5 @@
 """Checks the capabilities of this process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final

@@ -9,8 +9,6 @@
 Needs httpx2, from the extra ``etcd``.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

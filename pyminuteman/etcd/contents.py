@@ -4,8 +4,6 @@ Our own writes are applied *ahead* of the watch, and older events never undo the
 the keys that changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from pyminuteman.etcd.messages import Event, KeyValue

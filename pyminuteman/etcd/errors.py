@@ -1,7 +1,5 @@
 """Errors of the etcd client. Pure."""
 
-from __future__ import annotations
-
 from pyminuteman.errors import MinutemanError
 
 

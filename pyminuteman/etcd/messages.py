@@ -7,8 +7,6 @@ Sources: etcd 3.4, ``api/etcdserverpb/rpc.proto`` and ``mvccpb/kv.proto`` (the m
 (the mapping), ``google/rpc/code.proto`` (status codes).
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

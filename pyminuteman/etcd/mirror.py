@@ -10,8 +10,6 @@
 Errors go to the caller, which backs off and calls ``follow`` again; the copy is kept meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Final, NoReturn

@@ -1,7 +1,5 @@
 """A check that sends a message over TCP and judges the reply. Trio or the thread in C moves the bytes."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple, Protocol
 
 import trio

@@ -1,7 +1,5 @@
 """Finds the body in the beginning of an HTTP/1 answer (RFC 9112, 6.3 and 7.1). Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 A program that rejects its arguments often repeats them, whole or in part, and the reason of a failure reaches all nodes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

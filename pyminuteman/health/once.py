@@ -1,7 +1,5 @@
 """Runs checks that no monitor watches, once each."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """``[health]`` of the configuration: how the backends of a node are checked. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any

@@ -1,7 +1,5 @@
 """How one check of a backend ended. Pure."""
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 from typing import Final

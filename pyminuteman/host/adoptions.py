@@ -5,8 +5,6 @@
 3. It ends when no source wants the service any more, and the service has been removed.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

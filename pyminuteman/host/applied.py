@@ -5,8 +5,6 @@
 3. The record begins with a list of the services that were there before, and whose owners it does not know.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -4,8 +4,6 @@ The address is a managed one, so a firewall that lets the VIPs through lets it t
 and a managed network may be somebody's LAN. So only those parts are used in which no machine is to be expected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network, summarize_address_range

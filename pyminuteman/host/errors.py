@@ -1,7 +1,5 @@
 """Errors of host set-up. Pure."""
 
-from __future__ import annotations
-
 from pyminuteman.errors import MinutemanError
 
 

@@ -4,8 +4,6 @@ No rule leads to their table, so they carry no traffic. They outlast the daemon,
 Routes of other programs in that table have another protocol number, and are left alone.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from socket import AF_INET, AF_INET6

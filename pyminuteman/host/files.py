@@ -4,8 +4,6 @@ The daemon runs as the state directory's owner. Every file in it must belong to 
 daemon cannot start.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

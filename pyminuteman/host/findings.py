@@ -1,7 +1,5 @@
 """Findings of ``minuteman doctor`` and of the steps of set-up. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

@@ -4,8 +4,6 @@ With br_netfilter, a reply whose client is on the same bridge is bridged, not ro
 nothing back to the port that it came from, unless the port has hairpin mode. Docker sets that only without its proxy.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@
 3. It is not lowered when another program comes later, because open connections rely on it by then.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ It is written before each change, so undo must tolerate changes that never happe
 boot. An unreadable journal is set aside with a warning; only its undo information is lost.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

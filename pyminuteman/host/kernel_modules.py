@@ -3,8 +3,6 @@
 ``/proc/modules`` would not do: it omits built-in modules.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from typing import Final

@@ -5,8 +5,6 @@
 3. The undo goes by the journal, so it also covers the steps that the present settings lack.
 """
 
-from __future__ import annotations
-
 from pyminuteman.host import sysctls
 from pyminuteman.host.announcing.announcements import VIPAddresses
 from pyminuteman.host.announcing.device import AnnouncementStep, DummyDevice

@@ -11,8 +11,6 @@ source for good.
    address. Until then its tunnel may return.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache, lru_cache, partial
 from ipaddress import ip_address, ip_network

@@ -1,7 +1,5 @@
 """Finds out how a host masquerades, for :mod:`pyminuteman.vips.table.one_packet`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache, partial
 

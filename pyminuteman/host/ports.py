@@ -1,7 +1,5 @@
 """The entries of ``host.ports``. Pure."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple, Self
 

@@ -1,7 +1,5 @@
 """Idempotent set-up steps, and a runner that rolls them back on failure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 

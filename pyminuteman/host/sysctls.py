@@ -3,8 +3,6 @@
 Names follow sysctl(8): a dot in a device's name becomes a slash, ``net.ipv6.conf.eth0/100.accept_ra``.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import platform

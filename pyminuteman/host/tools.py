@@ -1,7 +1,5 @@
 """Runs nft and iptables, with a time limit."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -19,8 +19,6 @@ Importing this loads neither the C module nor libnl; opening a table does. Progr
 - ``service`` and ``destination`` are the values. They rest on ``records``, ``validation``, ``errors`` and ``schedulers``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyminuteman._util.lazy import lazy_exports

@@ -1,7 +1,5 @@
 """The interface between a table and the kernel, or a double of it, and how to ask either for a scheduler."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from errno import ENOENT
 from typing import Final, Protocol

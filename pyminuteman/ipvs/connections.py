@@ -4,8 +4,6 @@ The file is text, with addresses and ports in hexadecimal, its columns unchanged
 engine's two at the end (ip_vs_conn_seq_show in net/netfilter/ipvs/ip_vs_conn.c).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final

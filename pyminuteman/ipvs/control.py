@@ -1,7 +1,5 @@
 """Timeouts, synchronisation daemons and the version of the kernel's IPVS. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final

@@ -3,8 +3,6 @@
 Pure. As with services, each carries its packed record and is compared by it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import IntEnum, IntFlag
 from socket import inet_pton

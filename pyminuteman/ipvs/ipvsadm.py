@@ -8,8 +8,6 @@ Pure. What we print equals ``ipvsadm -Sn`` (1.31) byte for byte, including what 
 - A third scheduler flag is not printed for ``sh`` and ``mh``; thresholds are never printed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -5,8 +5,6 @@ on (or stops half way), a line that cannot be carried out is an error that names
 Comments and blank lines are skipped (``ipvsadm -R`` stops at a comment).
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import suppress

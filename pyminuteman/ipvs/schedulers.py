@@ -1,7 +1,5 @@
 """The names of the kernel's schedulers. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 SCHEDULERS: Final = ("rr", "wrr", "lc", "wlc", "fo", "ovf", "lblc", "lblcr", "dh", "sh", "mh", "sed", "nq", "twos")

@@ -1,7 +1,5 @@
 """The scope of a table: which services may be changed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

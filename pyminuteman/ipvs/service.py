@@ -4,8 +4,6 @@ Pure, and independent of netlink. Every object carries its packed record (:mod:`
 validation. Comparing, hashing, sorting and sending to the kernel all use those bytes.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import IntEnum, IntFlag
 from typing import TYPE_CHECKING, Any, Final, Self

@@ -4,8 +4,6 @@ Inside, a table is a dictionary from a service's packed key to its :data:`~pymin
 are built only on access.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import IntFlag
 from itertools import pairwise

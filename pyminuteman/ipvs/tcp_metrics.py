@@ -5,8 +5,6 @@ socket was connected to. The round trip is TCP's smoothed one, in eighths of a m
 deviation, not a variance, in quarters of a microsecond (``srtt_us`` and ``mdev_us`` in linux/tcp.h).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final

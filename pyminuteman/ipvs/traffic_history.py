@@ -5,8 +5,6 @@ The rates are computed from counters, because the kernel's own are whole numbers
 A sample takes 8 bytes per service, in two arrays. Consecutive samples share their list of services while it is unchanged.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import deque
 from collections.abc import Mapping

@@ -5,8 +5,6 @@
 3. A forked child starts with a free turn, and gives up what it has inherited.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

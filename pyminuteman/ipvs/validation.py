@@ -1,7 +1,5 @@
 """Checks that services and destinations share. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 U32_MAX: Final = 2**32 - 1

@@ -1,7 +1,5 @@
 """Store errors."""
 
-from __future__ import annotations
-
 from pyminuteman.errors import MinutemanError
 
 

@@ -17,8 +17,6 @@ kinds have created two values, so any two states can be merged. The kinds are th
 not come back. A disabled flag, an empty set and an empty map read as absent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
@@ -100,7 +98,7 @@ class SharedKey(NamedTuple, Generic[Value_co, ChangeT]):
         return f"{self.kind.name.lower()}:{self.name}"
 
 
-SharedValue: TypeAlias = "bytes | int | bool | frozenset[bytes] | Mapping[SharedKey, SharedValue]"
+type SharedValue = bytes | int | bool | frozenset[bytes] | Mapping[SharedKey, SharedValue]
 """A shared value as it is read."""
 
 

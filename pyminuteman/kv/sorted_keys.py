@@ -1,7 +1,5 @@
 """The store's keys in a ``SortedList``, changed in batches and listed by prefix. Pure."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection
 from itertools import filterfalse

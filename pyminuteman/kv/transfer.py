@@ -9,8 +9,6 @@ Format version 1. Bytes are base64, and everything is sorted so that two exports
 A register's value is base64, a counter's a number, a flag's true, a set's a list of base64, a map's a list like ``shared``.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import inspect

@@ -1,7 +1,5 @@
 """Watches for both engines. Each has a bounded set of changed keys, so writers never wait for readers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import closing
 from typing import Final

@@ -6,8 +6,6 @@ Names follow the HyParView paper (Leitao, Pereira, Rodrigues, DSN 2007) where it
 ends of a link announce their heartbeat interval (a join does not, so the receiver assumes its own).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from typing import Final, Self
 

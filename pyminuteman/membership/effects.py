@@ -4,8 +4,6 @@ Pure. The core takes an input and the time, and returns effects for the driver t
 until :attr:`pyminuteman.membership.protocol.node.MembershipNode.next_wake` or until a message arrives.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from typing import TypeAlias

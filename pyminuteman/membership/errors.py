@@ -1,7 +1,5 @@
 """Membership errors. Pure."""
 
-from __future__ import annotations
-
 from pyminuteman.errors import ConfigurationError, MinutemanError
 
 

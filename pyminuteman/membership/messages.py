@@ -13,8 +13,6 @@ Pure. Sizes and ranges of incoming values are checked in :mod:`pyminuteman.membe
 =====================  =================================================================================================
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, NamedTuple, TypeAlias

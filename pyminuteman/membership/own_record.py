@@ -1,7 +1,5 @@
 """Checks what users publish about their node: name, tags, addresses. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from pyminuteman import __version__

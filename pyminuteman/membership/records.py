@@ -4,8 +4,6 @@ Pure. Only its owner creates a record. It is versioned by (epoch, version) and f
 decoded and forwarding does not re-encode.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Reads sources once and applies the policy to their VIPs, without starting a node."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The errors of a node inside a program. Pure."""
 
-from __future__ import annotations
-
 from pyminuteman.api.waiting import NotBalanced as NotBalanced
 from pyminuteman.api.waiting import NotDrained as NotDrained
 from pyminuteman.api.waiting import NotReady as NotReady

@@ -1,7 +1,5 @@
 """A reader of a node's events."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Self

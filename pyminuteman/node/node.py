@@ -1,7 +1,5 @@
 """The node that a program holds."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial

@@ -4,8 +4,6 @@
 (:mod:`pyminuteman.parsing.typed`). A value that is invalid, or missing without a default, raises :class:`Invalid`.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping

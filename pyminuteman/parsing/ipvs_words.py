@@ -1,7 +1,5 @@
 """IPVS settings that all document formats share: protocols, forwarding methods, flags, persistence. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

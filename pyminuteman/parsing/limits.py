@@ -1,7 +1,5 @@
 """Recognises texts that would cost Python's parsers far more than any real document of their size. Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

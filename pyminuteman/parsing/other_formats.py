@@ -1,7 +1,5 @@
 """Recognises texts of other formats (YAML, keepalived, ipvsadm), for error messages that name them. Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

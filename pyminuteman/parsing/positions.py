@@ -4,8 +4,6 @@ The standard parsers report lines only for syntax errors, so the text is rescann
 because the syntax is known to be valid. A key in an inline table gets the line of its parent.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ A reader takes a TOML value, or the text of an environment variable. It raises :
 which names the place, the given value and the accepted ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields

@@ -4,8 +4,6 @@ Shared by files, labels, tags, the configuration, the environment and the comman
 input; the caller knows the location and reports the error.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """HTTP responses: JSON with an ETag, and a uniform error format."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Assembles the API from its routes, guard and sockets."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """The web page's static files, read once. Their names are a fixed list, so that no path from a request reaches the disk."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass

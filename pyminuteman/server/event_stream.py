@@ -6,8 +6,6 @@ reading; a reader that falls behind the log gets a ``missed`` event.
 A position is a daemon run (``life``) and an event id. A position from another run replays all retained events.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from typing import Final

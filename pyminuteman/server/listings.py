@@ -1,7 +1,5 @@
 """The listings that grow with the number of backends: complete, or only the part that is asked for."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

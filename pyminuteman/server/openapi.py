@@ -1,7 +1,5 @@
 """The OpenAPI 3.1 document of the API: its routes and requests; answers are those of :mod:`~pyminuteman.api.schema`. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from typing import Annotated, Any, Final
 

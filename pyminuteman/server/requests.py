@@ -1,7 +1,5 @@
 """Parsing and validation of request bodies. Invalid input or an unknown target raises :class:`ApiError`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass

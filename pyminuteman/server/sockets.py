@@ -1,7 +1,5 @@
 """The API's listening sockets, with error messages for operators."""
 
-from __future__ import annotations
-
 import errno
 import grp
 import socket

@@ -4,8 +4,6 @@ The desired state reuses the object of an unchanged VIP, so states are compared 
 outcomes, the time of a health check) are not changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """``POST /v1/wait``: whether one of the node's waits is over. Clients repeat it, so that no wait holds a request open."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final

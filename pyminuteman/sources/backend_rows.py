@@ -3,8 +3,6 @@
 A backend is a table, or a string with its address and an optional port. Only a file may have a host name for the address.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache

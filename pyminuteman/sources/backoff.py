@@ -3,8 +3,6 @@
 The jitter spreads out nodes that lost the same server. It covers only half of the wait, so no node retries immediately.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from random import Random

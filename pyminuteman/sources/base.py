@@ -4,8 +4,6 @@ A source never yields a partial state, nor an empty one because of a failure. It
 in its :class:`SourceStatus`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

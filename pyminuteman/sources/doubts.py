@@ -1,7 +1,5 @@
 """Finds what is valid in an entry of a VIP file, but hardly ever meant. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 

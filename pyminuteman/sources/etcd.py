@@ -5,8 +5,6 @@ Every state is a complete snapshot of the prefix, so the changes of a transactio
 Needs httpx2, from the extra ``etcd``.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from random import Random

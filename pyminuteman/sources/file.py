@@ -13,8 +13,6 @@
 Reading and parsing happen in a thread: 10,000 VIPs with five backends each take three seconds as TOML, half of it as JSON.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import time

@@ -1,7 +1,5 @@
 """What is in effect of each VIP file, by the rules of :mod:`pyminuteman.sources.file`, and the state of all together."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Keeps a source that operators do not write from naming a program or a file of this host in a check. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

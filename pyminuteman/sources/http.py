@@ -6,8 +6,6 @@ so two documents can share one. ``Retry-After`` is honoured for up to ten minute
 Needs httpx2, from the extra ``sources``.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack

@@ -7,8 +7,6 @@ The directory is watched rather than its files, because a file replaced by a ren
 because the directory or a symlink to it may be replaced.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

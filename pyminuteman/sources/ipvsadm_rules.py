@@ -7,8 +7,6 @@ The file is watched by :mod:`pyminuteman.sources.file`. For a host's whole table
 apply``.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

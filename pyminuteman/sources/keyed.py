@@ -4,8 +4,6 @@ A key with an invalid value is reported and keeps its last valid VIP; without on
 typo removes nothing. If two keys describe the same VIP, the first in key order wins and the other is reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import chain
 

@@ -3,8 +3,6 @@
 A task's labels never change; the task is replaced. So last values are keyed by task name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from pyminuteman.ipvs.service import Protocol

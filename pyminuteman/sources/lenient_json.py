@@ -3,8 +3,6 @@
 Nothing here raises, so one odd field cannot invalidate a cluster's state. Callers check for required values.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A source fed by Python code in the same process. For ``push:`` see ``push_server``."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

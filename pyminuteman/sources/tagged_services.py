@@ -13,8 +13,6 @@ An invalid tag changes nothing: known VIPs keep their settings, even if no tag n
 :attr:`~pyminuteman.sources.base.SourceState.unknown`. The result does not depend on the order within responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace

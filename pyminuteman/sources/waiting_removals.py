@@ -6,8 +6,6 @@
 4. Backends are never used with another way of forwarding than the one that was listed with them, which they may not support.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final

@@ -5,8 +5,6 @@ that began before we did, or that writes through a link. Only the file's owner a
 by the writes that inotify has reported.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

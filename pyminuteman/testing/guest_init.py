@@ -3,8 +3,6 @@
 An exec costs 10 ms in a guest, hence one `mount -a`, one modprobe, and echo for the sysctls.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import pathlib

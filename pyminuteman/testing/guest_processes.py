@@ -7,8 +7,6 @@
 3. Hence whatever names an unlocked run directory is a stray, and `sweep` may end it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

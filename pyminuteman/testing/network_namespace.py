@@ -3,8 +3,6 @@
 No `ip` process is started here: inside a guest kernel an exec costs more than all the rest together.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pathlib

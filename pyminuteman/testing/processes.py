@@ -1,7 +1,5 @@
 """Process helpers for tests."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

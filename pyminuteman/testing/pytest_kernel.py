@@ -10,8 +10,6 @@ marked `any_kernel` run there too: they need no IPVS, but check something in whi
 3. Without IPVS, kernel tests are skipped, or fail where they are required (see `is_required`).
 """
 
-from __future__ import annotations
-
 import builtins
 import json
 import os

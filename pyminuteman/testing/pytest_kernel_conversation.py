@@ -3,8 +3,6 @@
 The protocol is described in `pytest_kernel_inner`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

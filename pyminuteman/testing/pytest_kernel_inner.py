@@ -11,8 +11,6 @@ The conversation, one JSON object a line (text that is no JSON object is a hung 
     outer: {"quit": true}, or the end of the stream
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import json

@@ -8,8 +8,6 @@ It has what user-mode-linux lacks: several CPUs, and nftables. The processor is 
 that), so that a guest takes three seconds to boot and then computes at a tenth of the host's speed.
 """
 
-from __future__ import annotations
-
 import os
 import pathlib
 import platform

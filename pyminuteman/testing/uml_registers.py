@@ -7,8 +7,6 @@ errno = 14"). The library below, preloaded into linux.uml, completes each such w
 process's own present values. Guests cannot use AMX itself, since UML has no way to permit it.
 """
 
-from __future__ import annotations
-
 import pathlib
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 Times are RFC 3339 in UTC; ids are 32 hexadecimal digits. Long lists are generators (:func:`lazy_list`).
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import nsmallest

@@ -1,7 +1,5 @@
 """Explains why VIPs of this node do not work on this host. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from pyminuteman.api.schema import Problem

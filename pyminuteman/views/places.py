@@ -1,7 +1,5 @@
 """Finds the backends that a drain or a weight stands for, and the VIPs that a text may mean. Pure."""
 
-from __future__ import annotations
-
 from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import PORT_MAX, is_host_name
 from pyminuteman.controller.status.index import in_order

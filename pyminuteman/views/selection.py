@@ -1,7 +1,5 @@
 """Chooses the VIPs and backends that a listing is about, before anything is collected for them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@
 3. Otherwise the time is only that of the first finding that is known, and the state has lasted *at least* since then.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from pyminuteman.controller.operators.overrides import Override

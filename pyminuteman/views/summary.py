@@ -4,8 +4,6 @@ Drains and backends of weight 0 are not problems, but a VIP left without a usabl
 purpose. An isolated or starting node reports ``unknown``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the nodes, backends and VIPs that operations name, and checks the reasons that they give. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Final

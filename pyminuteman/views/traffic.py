@@ -1,7 +1,5 @@
 """Responses with the kernel's traffic counters. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping, Sequence
 
 from pyminuteman.addresses import IPV6

@@ -1,7 +1,5 @@
 """A VIP's state in one word. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from pyminuteman.vips.resolution import Reason, Resolution

@@ -1,7 +1,5 @@
 """Responses about VIPs and their backends, including why a backend is out. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial

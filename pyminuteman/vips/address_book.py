@@ -5,8 +5,6 @@
 3. A name has an address in both families even without backends there, so backend changes move nothing.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import product

@@ -1,7 +1,5 @@
 """Health checks as people write them: a short text such as ``http:/health``, or a table (docs/reference/checks.md). Pure."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

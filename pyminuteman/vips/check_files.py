@@ -1,7 +1,5 @@
 """Looks on this host for the files that a health check names."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from collections.abc import Iterable, Iterator

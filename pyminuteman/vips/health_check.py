@@ -1,7 +1,5 @@
 """The description of a health check, apart from the backend that it is made on. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields

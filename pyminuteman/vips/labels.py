@@ -9,8 +9,6 @@ Minuteman's (2016 to 2018, no IPv6). Ambiguous labels are refused with a reason.
 differences.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum

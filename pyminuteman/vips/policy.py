@@ -6,8 +6,6 @@
 3. No rule overrides a denied address, and a refused claim owns nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

@@ -5,8 +5,6 @@
 3. A setting comes after those that it depends on. If two do not fit together, the error names the later one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace

@@ -1,7 +1,5 @@
 """The settings of VIPs and backends as people see them: with the keys of a VIP file, and without secrets. Pure."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

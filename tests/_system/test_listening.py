@@ -1,7 +1,5 @@
 """Sockets that listen, and what is in their place already."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Which addresses only this host can reach."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman._system.local_addresses import is_loopback

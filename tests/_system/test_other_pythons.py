@@ -1,7 +1,5 @@
 """Pythons that lack something: those of conda and uv, and Red Hat's in FIPS mode."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

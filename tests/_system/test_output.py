@@ -1,7 +1,5 @@
 """Standard output and standard error of a process whose reader hangs, or comes late."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """What the disk refuses goes to a spare directory, and comes back. tests/kernel/test_full_disk.py has real disks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

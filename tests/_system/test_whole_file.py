@@ -1,7 +1,5 @@
 """Files that are there as a whole, or as they were."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

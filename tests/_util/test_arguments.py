@@ -1,7 +1,5 @@
 """Addresses and paths as objects or texts, wherever one goes; and one text where a list is wanted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from ipaddress import ip_address, ip_network
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What runs on trio says, where trio does not run, how to run it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager

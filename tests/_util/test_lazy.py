@@ -1,7 +1,5 @@
 """Packages whose names are imported when they are asked for look like any other."""
 
-from __future__ import annotations
-
 import importlib
 import pickle
 import subprocess

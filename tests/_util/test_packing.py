@@ -1,7 +1,5 @@
 """Messages are written without the blocks of 256 KiB that tear a heap to pieces."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path

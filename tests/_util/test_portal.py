@@ -1,7 +1,5 @@
 """``open_node`` and ``open_membership`` under trio, under asyncio, and without an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

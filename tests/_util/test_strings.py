@@ -1,7 +1,5 @@
 """The string helpers that all layers share."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman._util.strings import abbreviate, counted, duration_text, parse_digits, printable

@@ -1,7 +1,5 @@
 """Periodic tasks share their wake-ups."""
 
-from __future__ import annotations
-
 import trio
 
 from pyminuteman._util.ticks import wait_for_tick

@@ -3,8 +3,6 @@
 ``python -m tests.api.recording`` records it anew: look at the difference, for programs out there have the old one.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

@@ -1,7 +1,5 @@
 """The client of the command line: against the real server in a thread, and against what is no daemon."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A client that was used before a fork works in both processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

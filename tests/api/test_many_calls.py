@@ -1,7 +1,5 @@
 """Calls that come at once wait their turn, on one client and on several, and each change is made once."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

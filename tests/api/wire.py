@@ -1,7 +1,5 @@
 """HTTP by hand, for tests of what no honest client sends."""
 
-from __future__ import annotations
-
 import trio
 
 from tests.support.waiting import PATIENCE_SECONDS

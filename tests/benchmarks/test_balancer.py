@@ -1,7 +1,5 @@
 """A benchmark in a guest measures nftables or nothing."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

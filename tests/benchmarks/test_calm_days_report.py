@@ -1,7 +1,5 @@
 """The days on which nothing is broken in the failures benchmark: what is counted, and how it is shown and kept."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The benchmark of a node's load, restart and change: its plan, its check of the kernel, and its report."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import asdict

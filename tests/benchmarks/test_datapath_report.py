@@ -1,7 +1,5 @@
 """The figures of the data path: periodic work does not shift them, and shows in their spread."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The figures of the failures benchmark: what is counted, and how it is shown and kept."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

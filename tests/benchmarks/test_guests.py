@@ -1,7 +1,5 @@
 """A benchmark whose guest fails shows the guest's console, even if its command has said something too."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import nullcontext

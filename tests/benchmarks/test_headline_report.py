@@ -1,7 +1,5 @@
 """The headline experiment: what is shown is what was recorded, bad results are shown, and a small run of it finishes."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The README's table shows the saved results, says which releases they come from, and takes no unsound run."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks import how_fast

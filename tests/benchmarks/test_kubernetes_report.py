@@ -1,7 +1,5 @@
 """The figures beside kube-proxy: what is shown is what was recorded, and a bad ratio is shown like a good one."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """The report on large clusters shows what was recorded, and hides neither a long block nor an event without effect."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

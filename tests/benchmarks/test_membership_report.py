@@ -1,7 +1,5 @@
 """The membership benchmark's figures: what is shown is what was recorded, and bad results are not left out."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

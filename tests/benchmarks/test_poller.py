@@ -1,7 +1,5 @@
 """Whoever measures changes is told of each, and when it was."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """The processor time of another process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

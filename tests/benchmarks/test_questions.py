@@ -1,7 +1,5 @@
 """The benchmark of routes and verbs: its plan, its tables and its report."""
 
-from __future__ import annotations
-
 import json
 
 from benchmarks.questions import plan, report

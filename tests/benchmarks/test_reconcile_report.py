@@ -1,7 +1,5 @@
 """The figures of the reconcile benchmark: the pages show what was recorded."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """The plan and the figures of the scale benchmark: bad and missing figures are shown as they are."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

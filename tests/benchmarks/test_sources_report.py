@@ -1,7 +1,5 @@
 """The figures of the sources' benchmark: what is shown is what was recorded, and what it feeds to readers is whole."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 What is shown is what was recorded, bad results are shown, and what is held once behaves as what is not.
 """
 
-from __future__ import annotations
-
 import json
 from copy import deepcopy
 from typing import Any

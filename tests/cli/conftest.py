@@ -1,7 +1,5 @@
 """The command line on a fake kernel, with a clock of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

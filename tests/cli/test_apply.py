@@ -1,7 +1,5 @@
 """plan, apply, flush, export and import, on a fake kernel."""
 
-from __future__ import annotations
-
 import json
 from errno import EINVAL, ENOENT
 from pathlib import Path

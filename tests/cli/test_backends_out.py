@@ -1,7 +1,5 @@
 """``backends --out`` lists the failing backends that a VIP keeps in use."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.cli.backends import filter_backends

@@ -1,7 +1,5 @@
 """A check's program that the daemon's user cannot run is reported with that user, and with its owner and mode."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from functools import partial

@@ -1,7 +1,5 @@
 """The command as users run it, beside the real ipvsadm, on a real kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

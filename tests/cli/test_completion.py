@@ -1,7 +1,5 @@
 """What shells complete: names that the daemon knows, against the real server of the API."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A question about one VIP, backend or node costs only its answer. The commands ask a real node with a fake kernel."""
 
-from __future__ import annotations
-
 import re
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Plain data and back: laws, and what is refused in which words."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from pathlib import Path

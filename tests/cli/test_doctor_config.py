@@ -1,7 +1,5 @@
 """``minuteman doctor``: from where it has what it asks."""
 
-from __future__ import annotations
-
 import json
 import socket
 from dataclasses import replace

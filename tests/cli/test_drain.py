@@ -1,7 +1,5 @@
 """drain, on a fake kernel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """``minuteman dump``: what is in the archive, and what happens to parts that cannot be collected."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable

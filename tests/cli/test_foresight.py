@@ -1,7 +1,5 @@
 """``check-config`` fails for mistakes in VIP files, and warns of what else would not work on this host."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

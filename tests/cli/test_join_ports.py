@@ -1,7 +1,5 @@
 """``minuteman join`` finds members that the daemon hears over UDP, and whose TCP port is closed."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import replace
 

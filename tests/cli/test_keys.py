@@ -1,7 +1,5 @@
 """``minuteman keys``: a secret is made, shown where that is asked for, and rotated; nothing else gives it away."""
 
-from __future__ import annotations
-
 import json
 import stat
 from pathlib import Path

@@ -3,8 +3,6 @@
 The tests use the key files of three nodes, what the nodes tell of them by the real API, and commands run on each.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """`minuteman leave`, with a process that listens on the socket in the daemon's place."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The command as a process: what is missing, what is closed, and how it starts."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

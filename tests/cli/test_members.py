@@ -1,7 +1,5 @@
 """``minuteman members run``: real processes on the loopback."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """Which addresses names get when nobody has chosen a range, and what happens when they move."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address, ip_network
 
 import pytest

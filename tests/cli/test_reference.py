@@ -1,7 +1,5 @@
 """The documents of the command line, beside the commands themselves."""
 
-from __future__ import annotations
-
 import importlib
 import re
 import sys

@@ -1,7 +1,5 @@
 """``minuteman init``, ``join`` and ``token`` on hosts without systemd. The tutorial's test has them start the service."""
 
-from __future__ import annotations
-
 import tomllib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from ipaddress import IPv4Network

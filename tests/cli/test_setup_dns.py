@@ -1,7 +1,5 @@
 """What init and join write and say about DNS."""
 
-from __future__ import annotations
-
 import socket
 
 from pyminuteman.cli.setup import installation, machine, texts

@@ -1,7 +1,5 @@
 """What ``init --floating`` and ``join`` refuse, write and say."""
 
-from __future__ import annotations
-
 import tomllib
 from ipaddress import ip_interface
 

@@ -3,8 +3,6 @@
 ``benchmarks/start.py`` has the figures.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from importlib.util import find_spec

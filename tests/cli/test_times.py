@@ -1,7 +1,5 @@
 """Times in words."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

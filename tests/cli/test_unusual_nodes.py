@@ -1,7 +1,5 @@
 """Commands for a node with very many backends, or with an awkward name."""
 
-from __future__ import annotations
-
 import shlex
 from unittest.mock import MagicMock, patch
 

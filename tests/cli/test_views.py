@@ -1,7 +1,5 @@
 """list, watch, connections, info and settings, on a fake kernel; and the pure parts behind them."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

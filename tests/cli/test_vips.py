@@ -1,7 +1,5 @@
 """``minuteman vips``: real files, a fake kernel."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Single runs of ``minuteman vips apply`` with host names that fail or are slow. Real files, a fake kernel."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What differs between two configurations, and what of it counts without a restart."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The keys host.export and host.drain_export, beside the other settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The key host.floating, beside the other settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The three that keep one contract: the fake, our C code with a puppet for a kernel, and the kernel."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A script is what a detector hears, and when. At each of its moments all that is 
 pulse's thread do.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

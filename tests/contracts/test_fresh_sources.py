@@ -4,8 +4,6 @@ The doubles run on the virtual clock, with default settings. The tests with real
 A restart of the registry must also cost no connection. ``kernel/test_registry_restarts.py`` shows that with real clients.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 from collections.abc import AsyncIterator

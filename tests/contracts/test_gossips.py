@@ -1,7 +1,5 @@
 """The two that pass records on, in Python and in C: what the same news leads to is the same."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator, Sequence
 from typing import Any

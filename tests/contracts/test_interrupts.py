@@ -1,7 +1,5 @@
 """No thread, signal or fork makes a table or its backend crash, hang or lie."""
 
-from __future__ import annotations
-
 import copy
 import ctypes
 import pickle

@@ -1,7 +1,5 @@
 """Changing one destination, and nothing else of its service."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from errno import ENODATA, EPERM
 from functools import partial

@@ -1,7 +1,5 @@
 """One service of a table: looking at it, and changing it without a word of the others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

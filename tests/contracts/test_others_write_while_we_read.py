@@ -3,8 +3,6 @@
 Neither does harm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from errno import EEXIST

@@ -1,7 +1,5 @@
 """Packing in C comes to the same as packing in Python, and what cannot be is refused in the same words."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """What every TableBackend does besides the table: counters, timeouts, synchronisation daemons; and what old kernels lack."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from errno import EEXIST, EINVAL, ENODEV, EPERM, ESRCH

@@ -5,8 +5,6 @@ An engine joins by a function that opens stores of one cluster, in ENGINES.
 The tests run on real time: what an engine needs to tell others is waited for, with a deadline.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager

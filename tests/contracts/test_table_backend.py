@@ -1,8 +1,6 @@
 """What every TableBackend does: services, destinations, their errors, and reading them."""
 
 # ruff: noqa: S104 - 0.0.0.0 is a mask here, or refused
-from __future__ import annotations
-
 from errno import ECANCELED, EEXIST, EINVAL, ENOENT, ERANGE, ESRCH
 
 import pytest

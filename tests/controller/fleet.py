@@ -1,7 +1,5 @@
 """A virtual cluster whose hosts come and go. Its day is short: that is ``forget_after_seconds``."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import asynccontextmanager
 from itertools import count

@@ -1,7 +1,5 @@
 """A reconciler with a double of the kernel and of the host, for tests on a virtual clock."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from functools import partial

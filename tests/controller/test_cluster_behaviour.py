@@ -1,7 +1,5 @@
 """What reaches the kernels of a small cluster when operators act, hosts die and sources fail."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The driver, with a scripted reader on a clock of the test's."""
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -1,7 +1,5 @@
 """What a node decides while others cannot tell, with a real replica for its store."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

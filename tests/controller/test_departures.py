@@ -1,7 +1,5 @@
 """What operators see of hosts that are gone, how they forget them, and what those leave in the store."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from dataclasses import replace

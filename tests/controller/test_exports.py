@@ -1,7 +1,5 @@
 """The rules by which an address is exported."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The work for a table of an unusual shape grows only with its size."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

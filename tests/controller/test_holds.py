@@ -1,7 +1,5 @@
 """A host that starts while a removal is held back gets those backends, and then holds the removal back itself."""
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Which server gets the new connections of a strict VIP while its host name changes. Whole nodes, on a virtual clock."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Nodes at work, in one process: real memberships and stores on a network in memory, and a double of each kernel."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Outcomes of connections: the samples of Minuteman and of its library ip_vs_conn, and what these did not have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 

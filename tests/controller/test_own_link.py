@@ -1,7 +1,5 @@
 """A host that hears nobody cuts nothing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from errno import ECONNREFUSED, EHOSTUNREACH, ENETUNREACH
 

@@ -1,7 +1,5 @@
 """What a daemon that ends tells the others, on real stores of memberships that talk through memory."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

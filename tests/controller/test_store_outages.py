@@ -1,7 +1,5 @@
 """While the store's server fails, a node makes the checks that it otherwise leaves to the backends' hosts."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -4,8 +4,6 @@ The last host is the subject. It defines WEB, with a check that the backend on h
 backend on itself and one on the subject.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from functools import partial

@@ -1,7 +1,5 @@
 """Whole nodes on a virtual clock: real memberships and stores on a network in memory, with doubles of kernels and backends."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """What the C module of the pulse refuses as its Python twin does, at the edge of what it may be asked for."""
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The C library's heap, in a process of its own: what it is told stays. And when old objects are looked through."""
 
-from __future__ import annotations
-
 import gc
 import json
 import subprocess

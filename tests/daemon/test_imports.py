@@ -1,7 +1,5 @@
 """How the daemon loads its code. ``tests/kernel/test_loaded_code.py`` tests what a real daemon loads."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What the service manager hears, at the other end of a real socket."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

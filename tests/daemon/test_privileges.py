@@ -1,7 +1,5 @@
 """What can be known of rights without giving any up; the rest is in ``tests/kernel/test_privileges.py``."""
 
-from __future__ import annotations
-
 import os
 import threading
 

@@ -1,7 +1,5 @@
 """What a reload makes count: a whole node that is made from a file, with a double of the kernel."""
 
-from __future__ import annotations
-
 import importlib
 import logging
 from collections.abc import AsyncIterator, Callable

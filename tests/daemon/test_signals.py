@@ -1,7 +1,5 @@
 """What signals have the daemon do."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import AsyncIterator
 from types import SimpleNamespace

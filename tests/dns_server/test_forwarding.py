@@ -3,8 +3,6 @@
 Loopback's many addresses stand for those of a host and its containers.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.addresses import Endpoint

@@ -1,7 +1,5 @@
 """The DNS server with a faulty resolv.conf, silent resolvers, a greedy client, and before it knows its names."""
 
-from __future__ import annotations
-
 import socket
 from math import inf
 

@@ -1,7 +1,5 @@
 """Names of VIPs in DNS: bytes in, bytes out. dnspython writes the queries and reads the answers."""
 
-from __future__ import annotations
-
 import dns.edns
 import dns.flags
 import dns.message

@@ -1,7 +1,5 @@
 """The DNS server over real sockets, asked by dnspython and by clients that misbehave."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The recipe for BGP, taken from its page: three nodes with BIRD, and a router that spreads clients over them."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 

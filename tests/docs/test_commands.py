@@ -1,7 +1,5 @@
 """Each command that a page has one type is there, with its options: in blocks as in the text."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

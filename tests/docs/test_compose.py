@@ -1,7 +1,5 @@
 """The recipe for Compose, as typed on two twin hosts with a real Docker each, while clients on both send requests."""
 
-from __future__ import annotations
-
 import http.client
 import re
 import shutil

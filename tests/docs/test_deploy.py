@@ -1,7 +1,5 @@
 """docs/how-to/deploy-from-python.md: its program deploys under load from two hosts, on a real kernel."""
 
-from __future__ import annotations
-
 import subprocess
 from functools import partial
 

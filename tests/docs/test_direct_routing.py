@@ -1,7 +1,5 @@
 """The recipe for directors, carried out from its text, and what it promises to clients."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What is taken out of documents, and what counts as the answer that they show."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Every command runs on machines that are namespaces, with the kernel's own IPVS.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The documents as a whole: all are found from the index, and links lead somewhere."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -3,8 +3,6 @@
 Step 1 needs a real API server, so it is in tests/sources/kubernetes. Here the host reads a double of the API.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

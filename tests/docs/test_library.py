@@ -1,7 +1,5 @@
 """Every block of Python in the library's guides is a program that runs as it stands, on a real kernel."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The library guide's web application runs under the real gunicorn and uvicorn, with the page's commands."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """The moves from predecessors, carried out from the text of their pages: keepalived, HAProxy and the kernel's IPVS."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from dataclasses import replace

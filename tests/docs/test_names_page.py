@@ -1,7 +1,5 @@
 """The steps for systemd-resolved in docs/names.md give a host what `minuteman init` would."""
 
-from __future__ import annotations
-
 import re
 
 from pyminuteman.addresses import Endpoint

@@ -1,7 +1,5 @@
 """The page on Nomad, with a real server, two real clients and two daemons. No request may fail."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

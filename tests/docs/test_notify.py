@@ -1,7 +1,5 @@
 """The unit of docs/operations.md that runs a script, under a real systemd, and the conditions that the page gives for it."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -3,8 +3,6 @@
 They cover the command line, doctor, files, pushed documents and the service.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

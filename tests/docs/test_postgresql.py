@@ -1,7 +1,5 @@
 """The page about PostgreSQL, carried out from its text, with a real primary, a streaming replica, and a failover under load."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading

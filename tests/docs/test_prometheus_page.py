@@ -1,7 +1,5 @@
 """docs/how-to/prometheus.md as typed, with two daemons and Debian's Prometheus."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

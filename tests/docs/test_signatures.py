@@ -1,10 +1,9 @@
 """The signatures at the top of docs/reference/library.md are those of the code."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect
+from annotationlib import Format
 from collections.abc import Iterator
 from typing import Any
 
@@ -33,7 +32,7 @@ def stubs() -> Iterator[Any]:
 
 
 def check(stub: Function, real: Any) -> None:
-    signature = inspect.signature(real)
+    signature = inspect.signature(real, annotation_format=Format.STRING)
     parameters = {name: parameter for name, parameter in signature.parameters.items() if name != "self"}
     positional = [argument for argument in stub.args.args if argument.arg not in {"self", "cls"}]
     defaults = [None] * (len(positional) - len(stub.args.defaults)) + stub.args.defaults + stub.args.kw_defaults

@@ -1,7 +1,5 @@
 """The site of `make docs`, built from a small manual. CI builds the whole one, which takes too long for a test."""
 
-from __future__ import annotations
-
 import html
 import re
 import shutil

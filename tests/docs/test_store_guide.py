@@ -1,7 +1,5 @@
 """The workers of the store's guide share out their shards, also after one is killed."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

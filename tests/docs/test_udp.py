@@ -1,7 +1,5 @@
 """The recipe for UDP, whose DNS example is carried out from its text with two real servers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

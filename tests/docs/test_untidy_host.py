@@ -1,7 +1,5 @@
 """The tutorial on a host that was in use before: each step works, or the status says why it does not."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

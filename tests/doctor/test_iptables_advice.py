@@ -1,7 +1,5 @@
 """Doctor's advice for a host that has many VIPs in iptables. The rules are real, and no IPVS is needed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

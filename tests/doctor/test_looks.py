@@ -1,7 +1,5 @@
 """Doctor's checks other than set-up: each fault is injected and must be found."""
 
-from __future__ import annotations
-
 import resource
 import socket
 import stat

@@ -1,7 +1,5 @@
 """Requests to a real etcd, and to what is none: what is written is read, and whatever fails says so in time."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

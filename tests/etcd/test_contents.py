@@ -1,7 +1,5 @@
 """The copy of what is under a prefix: whatever comes late never replaces what is newer."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

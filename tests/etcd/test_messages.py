@@ -1,7 +1,5 @@
 """What is asked of an etcd and what it answers: bytes and numbers here, base64 and strings of digits there."""
 
-from __future__ import annotations
-
 import base64
 import json
 from contextlib import suppress

@@ -3,8 +3,6 @@
 That holds whatever happens to watches, histories and servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The mirror beside a server that gives answers which a real etcd cannot be made to repeat."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random

@@ -1,7 +1,5 @@
 """examples/docker as its page has it, on two machines that have an engine each. It is judged by what clients get."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The example of a cluster: its script to the end, its picture on a terminal, its words about wrong ones."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import importlib.util

@@ -1,7 +1,5 @@
 """examples/daemon_from_parts.py on three hosts, judged by their kernels' tables and by connections."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

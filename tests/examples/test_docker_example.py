@@ -3,8 +3,6 @@
 The tests cover examples/docker as its page has it, and ipvlan, which few machines' own kernels have.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket

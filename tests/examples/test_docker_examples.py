@@ -1,7 +1,5 @@
 """The demo's container, and HAProxy as its page has it, on a real engine."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

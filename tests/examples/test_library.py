@@ -1,7 +1,5 @@
 """examples/library.py, and with it the types of the library as its users see them."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

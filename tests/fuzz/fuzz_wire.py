@@ -7,8 +7,6 @@ corpus serves them all. Nothing but RemoteProtocolError may come out of a reader
 said again.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs a libFuzzer program for some seconds."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The seed corpus: one datagram of each kind of answer. ``python -m tests.fuzz.seeds`` writes it anew."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pyminuteman.ipvs import Destination, ForwardingMethod, Persistence, Plan, Service, SyncDaemon, SyncRole, Tunnel, TunnelType

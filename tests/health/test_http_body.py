@@ -1,7 +1,5 @@
 """Where the body of an HTTP answer is, however much of it has arrived."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.health.http_body import body_of

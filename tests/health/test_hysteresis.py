@@ -1,8 +1,6 @@
 """Rise, fall and the time of the next check."""
 
 # ruff: noqa: S311 - dice that a seed replays
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

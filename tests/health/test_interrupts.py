@@ -1,7 +1,5 @@
 """A monitor keeps the rules for threads, closing, interrupts and forks of ``docs/reference/library.md``."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import pickle

@@ -1,7 +1,5 @@
 """MariaDB blocks a host after 100 connections in a row that say nothing. The default check and the probes never cause that."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

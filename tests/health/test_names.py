@@ -1,7 +1,5 @@
 """Checks that ask for a backend by its name."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.health.hysteresis import CheckPolicy

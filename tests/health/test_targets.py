@@ -1,7 +1,5 @@
 """Which check a backend gets from a description, and where that check may go."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

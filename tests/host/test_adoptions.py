@@ -1,7 +1,5 @@
 """The record of adopted services that are not masqueraded."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pyminuteman.host.adoptions import FILE_NAME, Adoptions

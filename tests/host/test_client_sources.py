@@ -1,7 +1,5 @@
 """Which addresses may be the source of a host's connections to sticky VIPs."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.config.document import read_config

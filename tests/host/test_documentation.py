@@ -1,7 +1,5 @@
 """Every finding and every setting is in docs/doctor.md."""
 
-from __future__ import annotations
-
 import re
 
 from pyminuteman.host.sysctls import settings

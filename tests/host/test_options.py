@@ -1,7 +1,5 @@
 """Host set-up options."""
 
-from __future__ import annotations
-
 from pyminuteman.host.filter.sets import Parts, Port
 from pyminuteman.host.options import HostSettings
 from pyminuteman.ipvs import ServiceKey

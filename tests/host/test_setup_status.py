@@ -1,7 +1,5 @@
 """The status of the host's set-up calls only those sysctls ok that the set-up looks after."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.host.setup import HostSettings, HostSetup

@@ -1,7 +1,5 @@
 """Set-up steps, their rollback, and the undo journal."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Accepted address types, and errors for arguments of the wrong type."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from ipaddress import ip_address, ip_interface, ip_network

@@ -1,7 +1,5 @@
 """Reading /proc/net/ip_vs_conn."""
 
-from __future__ import annotations
-
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.ipvs.connections import Connection, parse_connections
 

@@ -1,7 +1,5 @@
 """Timeouts and synchronisation daemons: which can be asked for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

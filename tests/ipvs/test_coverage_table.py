@@ -1,7 +1,5 @@
 """docs/internals/ipvs-coverage.md names all of the installed header, and what it says of files and tests is so."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Destinations: which can be built, how they compare, and the record they carry."""
 
 # ruff: noqa: S104 - 0.0.0.0 is refused here
-from __future__ import annotations
-
 import dataclasses
 import json
 import pickle

@@ -1,7 +1,5 @@
 """Draining: destinations that are no longer desired finish their connections first."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.ipvs import AddDestination, AddService, Destination, DrainPolicy, IPVSTable, Plan, Scope, Service

@@ -1,7 +1,5 @@
 """Connections that have ended, but are still in the kernel's list, do not hold a drain back."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 

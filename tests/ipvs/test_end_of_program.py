@@ -1,7 +1,5 @@
 """A program ends at once, although Python has stopped one of its daemon threads in a call of a table."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Error classes and messages."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """Writing ipvsadm's text; that it equals ipvsadm's own is tests/kernel's to show."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 

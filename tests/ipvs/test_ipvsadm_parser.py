@@ -1,7 +1,5 @@
 """Reading ipvsadm's text."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman import ConfigurationError

@@ -1,7 +1,5 @@
 """NetlinkBackend, as far as no kernel is needed: opening, and what is said when that fails."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Run again under AddressSanitizer and UndefinedBehaviorSanitizer by tests/csrc.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 import time

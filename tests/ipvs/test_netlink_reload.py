@@ -1,7 +1,5 @@
 """``ip_vs`` is unloaded and loaded again: its netlink family has another number, and the old one is answered ENOENT."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from errno import ENOENT, EPROTONOSUPPORT
 

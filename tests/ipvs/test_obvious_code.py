@@ -1,7 +1,5 @@
 """What a new user writes without reading the source."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Plans, and the laws of the difference."""
 
-from __future__ import annotations
-
 from errno import EEXIST, EPERM
 
 import pytest

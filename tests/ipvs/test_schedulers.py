@@ -1,7 +1,5 @@
 """A plan asks the kernel for its schedulers, and refuses none that the kernel has."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.ipvs import IPVSTable, NoSuchScheduler, Scope, Service

@@ -1,7 +1,5 @@
 """Scopes: which services are ours."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import pytest

@@ -1,8 +1,6 @@
 """Services: which can be built, how they compare, and the record they carry."""
 
 # ruff: noqa: S104 - 0.0.0.0 is a mask here
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

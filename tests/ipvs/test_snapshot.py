@@ -1,7 +1,5 @@
 """Snapshots, and packing what is desired."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Statistics as the kernel sends them."""
 
-from __future__ import annotations
-
 from pyminuteman.ipvs import Counters, Destination
 from pyminuteman.ipvs.records import COUNTERS
 from pyminuteman.ipvs.statistics import Connections, DestinationStatistics, PackedDestinations, Rates

@@ -1,7 +1,5 @@
 """IPVSTable: planning, applying, converging, and what happens when somebody else is at work."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from errno import ECANCELED, EEXIST, EINVAL, ENODATA, ENOENT, EPERM, ESRCH
 

@@ -1,7 +1,5 @@
 """tcp_metrics: records, and the C module with a puppet for a kernel."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from errno import EBADMSG, ENOENT, ETIMEDOUT

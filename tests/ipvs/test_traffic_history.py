@@ -1,7 +1,5 @@
 """The traffic history's limits on samples, services and memory."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """A puppet for tests of timeouts, which must not fire merely because the puppet's thread had to wait for a processor."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from types import SimpleNamespace

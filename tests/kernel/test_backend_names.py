@@ -1,7 +1,5 @@
 """Backends that a file gives by host name, with the system's resolver and a real kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A reconciler and the host's set-up on a real kernel, while another program holds iptables' lock."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

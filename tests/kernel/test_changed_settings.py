@@ -1,7 +1,5 @@
 """After a change of its settings, a host is like one that has always had the new ones."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A node follows its host's address, routes and clock."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Real connections by way of VIPs: some open, some are refused, some get no answer; and how long a round trip takes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

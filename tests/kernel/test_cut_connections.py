@@ -1,7 +1,5 @@
 """``cut_connections``: a client that only waits gets a reset, wherever it is."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

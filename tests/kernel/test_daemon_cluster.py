@@ -3,8 +3,6 @@
 What one says is in all kernels, and who dies is out of them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import resource

@@ -3,8 +3,6 @@
 tests/packaging/container_image.py has the real image in a real engine.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

@@ -3,8 +3,6 @@
 The tests connect from inside them to VIPs.
 """
 
-from __future__ import annotations
-
 import ctypes
 import signal
 import socket

@@ -1,7 +1,5 @@
 """What masquerading does to low source ports, and what the guard does to SCTP's heartbeats."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator

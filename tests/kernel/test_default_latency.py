@@ -1,7 +1,5 @@
 """The metric of latencies has values with the default check, which completes no connection."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Another program deletes our routes."""
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Programs deploy through a real daemon, and are judged by the requests of clients on another host."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Clients of another host go through its kernel's table (`docker_stage`).
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -3,8 +3,6 @@
 Each prerequisite is broken, found, put right by --fix, and as it was by --undo.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Weight 0 and drains with real connections: nobody new is refused, and nobody who is connected is cut too early."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

@@ -1,7 +1,5 @@
 """Programs that embed a node, judged by their clients' connections on a real kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

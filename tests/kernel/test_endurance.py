@@ -1,7 +1,5 @@
 """Nothing to do costs nothing, and ten thousand reconciles leave no trace in the process."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

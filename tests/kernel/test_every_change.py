@@ -4,8 +4,6 @@ Where that one works, the VIP's connection works within seconds and has the same
 To add a row, see :class:`~tests.support.sites.every_change.Change`.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

@@ -4,8 +4,6 @@ Each path works, or it is in :data:`LIMITS` and does not. A new rule of the pack
 extends this table.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Callable, Mapping

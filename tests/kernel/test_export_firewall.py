@@ -1,7 +1,5 @@
 """Which real rulesets are certain to stop all outside clients of an exported address."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """The routes of host.export in a real kernel. The test of the page on BGP has them read by BIRD."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

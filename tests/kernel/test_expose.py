@@ -3,8 +3,6 @@
 Servers and the client are threads of this process: a socket stays in the namespace that it was opened in.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

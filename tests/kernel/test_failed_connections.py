@@ -1,7 +1,5 @@
 """What a daemon counts as failed when a backend's host goes dark, beside what real clients of the VIP saw fail."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Floating addresses among other machines and programs, and on LANs of other kinds. Each test has two nodes of its own."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

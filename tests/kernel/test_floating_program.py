@@ -3,8 +3,6 @@
 The node runs in the test's own process, and one other namespace is the switch, the client and the backend.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

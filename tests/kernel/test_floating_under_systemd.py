@@ -1,7 +1,5 @@
 """A floating address under the shipped unit and a real systemd, beside a second node that is ready to take it."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Real daemons whose state directory is on a full or a read-only file system."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Iterator

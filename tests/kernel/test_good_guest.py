@@ -1,7 +1,5 @@
 """A daemon on a host that has other services, other MTUs and a firewall that is reloaded."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

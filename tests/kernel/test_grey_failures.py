@@ -4,8 +4,6 @@ All cases share one daemon, and cover pairs of IP version, client and place of t
 docker-proxy is in test_docker_cluster.py.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ Each kind of VIP meets each day, with default settings and with its backends in 
 plain IPVS at the same time. If those come to harm, the day was not harmless, and the test is at fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

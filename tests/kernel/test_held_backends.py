@@ -1,7 +1,5 @@
 """A real registry drops three of an app's four servers. That removal is held back, and no client fails when they stop."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

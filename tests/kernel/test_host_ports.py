@@ -1,7 +1,5 @@
 """A machine without a daemon reaches VIPs at ports of a host's own addresses."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

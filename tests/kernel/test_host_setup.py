@@ -1,7 +1,5 @@
 """Host set-up with the kernel's IPVS behind it: real connections from this host and from another, before, during and after."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

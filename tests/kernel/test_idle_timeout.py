@@ -1,7 +1,5 @@
 """The host's set-up and ``vips apply`` let idle connections outlast TCP's keepalives, unless the timeout is not theirs."""
 
-from __future__ import annotations
-
 import subprocess
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What we write is what ipvsadm writes, byte for byte, and each reads the other's."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 

@@ -8,8 +8,6 @@ Only the tunnel in the middle has a smaller MTU, so neither end knows of it. n1 
 host has that runs the tunnel itself. No node has a default route.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 import struct

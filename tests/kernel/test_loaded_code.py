@@ -1,7 +1,5 @@
 """Which code a real daemon loads, and when. Each daemon is a new interpreter, since the warm starter has imported much."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Tasks on two real Mesos agents share a VIP by their labels, and one agent's host dies under traffic."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Other network namespaces, and processes without the right."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

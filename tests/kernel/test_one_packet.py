@@ -1,7 +1,5 @@
 """A VIP with the flag ``ops`` loses no datagram with either packet filter, and spreads them wherever the kernel can."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import signal

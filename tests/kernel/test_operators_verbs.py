@@ -3,8 +3,6 @@
 The tests cover the verbs that look, those that change something, and the archive for a diagnosis.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

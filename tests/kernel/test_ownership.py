@@ -1,7 +1,5 @@
 """A reconciler on a real kernel, with ipvsadm at work beside it: what somebody else made in time is not taken over."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from pathlib import Path

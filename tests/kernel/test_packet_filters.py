@@ -1,7 +1,5 @@
 """Every packet filter there is around IPVS, with real connections of this host and of another."""
 
-from __future__ import annotations
-
 import subprocess
 from collections import Counter
 from collections.abc import Callable, Iterator

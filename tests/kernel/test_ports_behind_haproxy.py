@@ -1,7 +1,5 @@
 """The recipe of docs/how-to/host-port.md: two hosts behind a real HAProxy are drained and rebooted in turn."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import signal

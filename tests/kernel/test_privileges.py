@@ -1,7 +1,5 @@
 """An unprivileged user with CAP_NET_ADMIN, and nothing else, does what the daemon does; and nothing else."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

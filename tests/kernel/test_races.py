@@ -1,8 +1,6 @@
 """Others change the table behind our back, or we die in the middle: in the end it is as desired all the same."""
 
 # ruff: noqa: S311 - dice that a seed replays
-from __future__ import annotations
-
 import os
 import random
 import signal

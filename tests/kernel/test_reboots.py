@@ -1,7 +1,5 @@
 """Each of three hosts reboots in turn, while clients on the others use a VIP that only the first one defines."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Redis then claims to be the primary for some ten seconds, until Sentinel demotes
 accepted meanwhile. Its node still has a passed check from before the power cut, and the other hosts must not act on it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """A VIP without a usable backend refuses a client's first SYN, with each packet filter."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

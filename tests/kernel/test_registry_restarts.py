@@ -4,8 +4,6 @@ These are the real servers. Docker is in ``examples/test_docker_example.py``, Ku
 the doubles of all registries are in ``contracts/test_fresh_sources.py``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -3,8 +3,6 @@
 What changes counts, and what does not change is not written to any kernel.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -1,7 +1,5 @@
 """When our rules or services are back, so is the traffic that began without them."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import signal

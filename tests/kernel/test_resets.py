@@ -1,7 +1,5 @@
 """A client that only waits gets a reset when its backend is removed, for whatever reason."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

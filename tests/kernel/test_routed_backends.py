@@ -4,8 +4,6 @@ The director sees no replies. So there is no second chance and no comparison of 
 fault. That is why the expectations differ from those of test_grey_failures.py, test_failed_connections.py and test_unknown.py.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A node's reconciler keeps all its rule sets, beside chains like Docker's."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """What clients see when a backend goes bad, with each packet filter."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """A marker is planted wherever a check can hold a secret, and no output of a real daemon has it."""
 
-from __future__ import annotations
-
 import json
 import signal
 import tarfile

@@ -1,7 +1,5 @@
 """A VIP with ``slow_start`` keeps its scheduler. Only a kernel with several processors refuses connections during a change."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections import Counter

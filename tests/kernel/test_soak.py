@@ -1,7 +1,5 @@
 """One seed of the soak's schedule for hosts. See docs/internals/soak.md."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

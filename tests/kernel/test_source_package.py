@@ -1,7 +1,5 @@
 """A daemon loads the source that docs/sources/your-own.md shows, from an installed package."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What is shipped for systemd-modules-load and systemd-sysctl exists in a kernel, and does what the comments say."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``minuteman trace`` names the step that a test has broken, and the line that it prints repairs it. So does ``doctor``."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import json

@@ -1,7 +1,5 @@
 """``minuteman trace`` and ``doctor`` with nftables and iptables-nft."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Real connections: counted, listed, drained."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A one-way UDP server is judged truly although its clients use up its host's ICMP errors, and ``ops`` spreads datagrams."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

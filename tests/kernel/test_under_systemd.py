@@ -3,8 +3,6 @@
 Of the unit, the command is another, and what hides the directories in which this Python lies.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

@@ -3,8 +3,6 @@
 They are on a host without a daemon, and on one that died before a daemon began.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import time

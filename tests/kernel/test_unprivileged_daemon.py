@@ -1,7 +1,5 @@
 """Long-running commands as an unprivileged user with two capabilities and nothing else, under the unit as it is shipped."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What the reader of the firewall says about a director that keeps routed clients out of conntrack."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

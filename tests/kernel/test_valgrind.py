@@ -1,7 +1,5 @@
 """The C code under valgrind, on the kernel: what the sanitizers cannot see (memory that was never written), and leaks."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

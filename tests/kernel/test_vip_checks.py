@@ -3,8 +3,6 @@
 Three daemons have default settings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

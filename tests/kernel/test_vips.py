@@ -1,7 +1,5 @@
 """A named VIP on the kernel: found by its name, balanced, and kept from hosts that are not there."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

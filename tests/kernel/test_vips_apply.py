@@ -1,7 +1,5 @@
 """``minuteman vips apply --watch`` as a process, on a real kernel: edit a file, and the kernel follows."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

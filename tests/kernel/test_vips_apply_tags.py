@@ -1,7 +1,5 @@
 """Labels and tags cannot make ``minuteman vips apply`` take what belongs to the host or to another program."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

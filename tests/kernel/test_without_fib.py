@@ -1,7 +1,5 @@
 """A kernel that has nftables, but cannot load nft_fib_inet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

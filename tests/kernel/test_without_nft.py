@@ -1,7 +1,5 @@
 """A host without the program nft goes on with iptables, and its status says what that costs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

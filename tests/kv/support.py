@@ -1,7 +1,5 @@
 """What the tests of the store share: actors, limits, states drawn by what was done, and replicas that talk."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId

@@ -1,7 +1,5 @@
 """The store in a plain ``with`` and under asyncio, with the rules for threads, closing, interrupts and forks."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import pickle

@@ -1,7 +1,5 @@
 """The store keeps the rules for threads, closing, interrupts and forks of ``docs/reference/library.md``."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Lapses wait for their reader, but not for ever."""
 
-from __future__ import annotations
-
 from pyminuteman.kv.lapses import Lapse, Lapses
 from tests.kv.support import node
 

@@ -1,7 +1,5 @@
 """The limits of a store: numbers in their ranges, or an error that names the one that is not."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

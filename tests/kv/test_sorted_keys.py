@@ -1,7 +1,5 @@
 """They are as a sorted set would be, whatever comes and goes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -3,8 +3,6 @@
 Those that are right are in the contract of stores.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """What a type checker makes of keys, and what happens to a program that has none."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Readers of changes: each has a bounded set, and nobody waits for them."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

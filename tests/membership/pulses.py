@@ -1,7 +1,5 @@
 """A pulse on real sockets, and neighbours that say what a test wants."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What the tests of the membership core share: small builders, readers of steps, and a few nodes on a clock moved by hand."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

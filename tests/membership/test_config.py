@@ -1,7 +1,5 @@
 """Constants of the protocol: the profiles are sound, and what is not is refused by name."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What reads from the network, fuzzed: with coverage for a guide where there is atheris, and blindly everywhere."""
 
-from __future__ import annotations
-
 import sys
 from importlib.util import find_spec
 from pathlib import Path

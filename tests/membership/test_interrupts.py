@@ -1,7 +1,5 @@
 """No interrupt, cancellation, thread, fork or copy lets a membership, its streams or a keyring crash, hang or mislead."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import gc

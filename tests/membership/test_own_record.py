@@ -1,7 +1,5 @@
 """What a node may publish about itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.errors import ConfigurationError

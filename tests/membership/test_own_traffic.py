@@ -1,7 +1,5 @@
 """A program's own packets cannot crowd out heartbeats or their answers."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """A cluster that is upgraded one node at a time: which version is written to whom."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Records: what a node says of itself survives the way, and what no node says is refused."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import fields, replace
 from typing import Any

@@ -5,8 +5,6 @@ Skipped without root or iproute2, but under CI.
 The tests assert what happens and what does not. benchmarks/membership measures how fast.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable, Iterator

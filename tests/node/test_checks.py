@@ -1,7 +1,5 @@
 """What an operator sees of a VIP's own check: in the status, the API, a dump, and by ``minuteman vips check``."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """A claimant whom the policy refuses does not get a VIP that another claimant of the same source asks for."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a node asks of the program around it, and what it leaves alone."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import signal

@@ -1,7 +1,5 @@
 """Whole nodes whose store is in a real etcd, which is then reinstalled."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A node and a membership can be explored and mocked, refuse a forked child, and name the remedy for a mistake."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import inspect

@@ -1,7 +1,5 @@
 """No interrupt, cancellation, thread, fork or copy lets a node or its events crash, hang or mislead."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 from contextlib import suppress

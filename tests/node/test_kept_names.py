@@ -1,7 +1,5 @@
 """After a restart, a service that is only kept in the kernel still has its DNS name."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node that loads many backends decides rarely, and still acts on a failure at once. The checks are real."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What whole nodes make of mistakes in a VIP file: in their kernels, their status and their log."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

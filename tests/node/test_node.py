@@ -1,7 +1,5 @@
 """A node inside a program, on the double of the kernel. tests/kernel/test_embedded_node.py has the real one."""
 
-from __future__ import annotations
-
 import errno
 from ipaddress import ip_network
 

@@ -1,7 +1,5 @@
 """A daemon that starts before the name server. Whole nodes, with doubles of the kernel."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sources.support import Resolver

@@ -1,7 +1,5 @@
 """A drain or a weight that is reported as done is on the disk or at another node, or its answer says that it is not."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 

@@ -1,7 +1,5 @@
 """However a secret is spelled, and whichever setting has it, no output shows any part of it."""
 
-from __future__ import annotations
-
 import json
 import logging
 from random import Random

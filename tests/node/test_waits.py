@@ -1,7 +1,5 @@
 """Waiting for a backend and for a drain, with the health that a test gives to its FakeKernel."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import replace
 

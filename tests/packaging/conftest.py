@@ -1,7 +1,5 @@
 """What users install, of the sources as they are; each built once for all workers."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

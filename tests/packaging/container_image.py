@@ -5,8 +5,6 @@ A guest has no network, so one engine builds the image on this machine, and anot
 program.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@ The directory has the packages that the page names. It runs in a guest kernel, w
 machine's is in memory.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tempfile

@@ -8,8 +8,6 @@ ROOT is the Debian's root directory, with the package installed. It runs in a gu
 With ``docker`` it is examples/docker instead, on machines that boot their own systemd, Docker and systemd-resolved.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

@@ -6,8 +6,6 @@ ROOT is the root directory of a Debian 13, with the package and Podman installed
 fresh_debian.py starts it.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 `make test-install` tries more.
 """
 
-from __future__ import annotations
-
 import re
 import runpy
 import sys

@@ -1,7 +1,5 @@
 """Man pages and completion, as those programs see them that read them."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

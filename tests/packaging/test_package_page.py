@@ -1,7 +1,5 @@
 """What an index shows of the project."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.packaging.conftest import ROOT

@@ -1,7 +1,5 @@
 """The unit and its companions, as systemd's own tools see them."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

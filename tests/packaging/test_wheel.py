@@ -1,7 +1,5 @@
 """The wheel: what it holds, and that it works where nothing else is installed."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

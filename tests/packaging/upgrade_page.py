@@ -1,7 +1,5 @@
 """The page on upgrades, carried out on a machine with two releases of the Debian package. `make test-install` runs this."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

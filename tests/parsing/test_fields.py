@@ -1,7 +1,5 @@
 """Values out of plain data: what is taken, and in which words the rest is refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

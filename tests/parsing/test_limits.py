@@ -1,7 +1,5 @@
 """Oversized input is refused before it is costly, and errors quote only a little of it."""
 
-from __future__ import annotations
-
 import difflib  # noqa: F401 - its import would count as the memory of a scheduler's name
 import tomllib
 import tracemalloc

@@ -1,7 +1,5 @@
 """What people type: every spelling that has one meaning, and nothing that has two."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The status says when live hosts have differing copies of a VIP."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.addresses import NodeId

@@ -1,7 +1,5 @@
 """Events as a stream and as a list: nothing twice, nothing missed, a clean end."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

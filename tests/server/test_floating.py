@@ -1,7 +1,5 @@
 """Floating addresses in the status, its summary and the metrics."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.addresses import NodeId

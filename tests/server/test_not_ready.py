@@ -1,7 +1,5 @@
 """A backend that its source holds back is not said to be merely configured so."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 

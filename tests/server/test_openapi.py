@@ -1,7 +1,5 @@
 """The OpenAPI document against the server: schemathesis makes requests that it allows, and others that it does not."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The page's document and files, with a page that is none."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Programs compare what they read: fields, their order, and what is null or absent stay as recorded."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

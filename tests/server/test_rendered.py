@@ -1,7 +1,5 @@
 """Pieces are gathered into fewer ones, and come to what they were."""
 
-from __future__ import annotations
-
 from pyminuteman.server.answers import entity_tag
 from pyminuteman.server.rendered import gather
 

@@ -1,7 +1,5 @@
 """The API over a real unix socket: reads, writes, and how it says no."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How ejections, rescued connections and the claims of dead nodes reach an operator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Who may ask what: over the unix socket as other users, over TCP with and without a token or certificate, and by browser."""
 
-from __future__ import annotations
-
 import grp
 import json
 import os

@@ -1,7 +1,5 @@
 """How a slow start is shown to an operator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 

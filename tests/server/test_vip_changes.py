@@ -1,7 +1,5 @@
 """Who keeps a copy of all VIPs, and is told of changes alone, has what there is."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Faults that the product once had, each of which harmed a VIP whose backends were all healthy."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 Each fault that was there is found when it is put back.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """While every backend is healthy, no connection is refused or cut; and the checker finds each fault that once broke this."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation import calm_faults

@@ -1,7 +1,5 @@
 """Each checker is believed because it finds the one thing that a stand-in does wrong, and nothing in a correct one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock

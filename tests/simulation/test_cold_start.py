@@ -1,7 +1,5 @@
 """Forty nodes start together, as after a power cut."""
 
-from __future__ import annotations
-
 from statistics import fmean
 
 import pytest

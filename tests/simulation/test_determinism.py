@@ -1,7 +1,5 @@
 """A seed is a run: the same in every process, whatever that process hashes with; and two seeds are two."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

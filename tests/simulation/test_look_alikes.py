@@ -1,7 +1,5 @@
 """Innocent protocols get no backend passed over, grey backends are passed over, and the checker finds planted faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.controller.backends.evidence import comparison

@@ -1,7 +1,5 @@
 """Deaths that take the only links between halves of a cluster with them are known to both halves as soon as other deaths."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.membership.effects import MemberStatus

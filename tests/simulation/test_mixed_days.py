@@ -1,7 +1,5 @@
 """Days on which the wrong party is easily blamed; and each kind of day finds the fault that it is about."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

@@ -1,7 +1,5 @@
 """The network, the clocks and the story of a simulation: faults come as often as asked for, and within their bounds."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

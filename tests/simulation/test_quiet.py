@@ -1,7 +1,5 @@
 """A cluster stays quiet when nothing happens, and when one of its nodes receives nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.membership.effects import MemberStatus

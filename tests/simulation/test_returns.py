@@ -1,7 +1,5 @@
 """A host that was away does not overrule the hosts that stayed, and what worked before its absence works after it."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 A seed that fails is told as a story, with how to replay it.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Nodes that hold once what all know alike behave as nodes that do not; and the dict that does it behaves as a dict."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

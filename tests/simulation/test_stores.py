@@ -1,7 +1,5 @@
 """The store rides on simulated nodes through the membership's troubles: deaths, restarts, freezes, partitions, losses."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A cluster of 1,000: connected, in agreement, cheap at rest; a death, a newcomer and a packet known to all within bounds."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.membership.config import MembershipConfig

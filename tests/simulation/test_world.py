@@ -1,7 +1,5 @@
 """The world keeps its rules: who gets what, when, and what a pause, a death and a restart leave."""
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 

@@ -4,8 +4,6 @@ Right on a clean network and for few nodes, which is what tests of the simulatio
 purpose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import inf

@@ -1,7 +1,5 @@
 """`make soak`: boots a kernel that has IPVS, runs the soak in it, and shows what it says. See docs/internals/soak.md."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Asks nodes' APIs all the time, in turn."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The schedule `cluster`: nodes fail and return, and their tables are compared with a model."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

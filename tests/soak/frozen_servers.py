@@ -1,7 +1,5 @@
 """Servers that have frozen with their ports open, so that each check of them waits until it times out."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

@@ -4,8 +4,6 @@
 after a page, Linux 6.1 counts the services of all namespaces, and at the beginning of one those of its own.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import subprocess

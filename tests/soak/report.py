@@ -1,7 +1,5 @@
 """The summary, for people. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

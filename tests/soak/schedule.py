@@ -7,8 +7,6 @@ comes again before all were there. What a scenario leaves (a node that is down, 
 Node 0 is never disturbed: there the steady client is. Those that are unreachable at a time are never more than a minority.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from random import Random

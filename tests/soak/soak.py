@@ -3,8 +3,6 @@
 The checkers are on throughout. Each schedule has a subclass, which supplies its machines and steps.
 """
 
-from __future__ import annotations
-
 import platform
 import threading
 import time

@@ -1,7 +1,5 @@
 """Does to the cluster what the schedule says."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -3,8 +3,6 @@
 It finds out for each failure which backend the kernel had chosen.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

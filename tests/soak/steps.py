@@ -1,7 +1,5 @@
 """What can be done to the cluster, one thing at a time. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

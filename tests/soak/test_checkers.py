@@ -1,7 +1,5 @@
 """Each checker is silent where all is well, and speaks of the fault that is planted."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.soak.checkers import Finding

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.soak.kernels import local_addresses, parse_rules
 from tests.soak.world import Held
 

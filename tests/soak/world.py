@@ -14,8 +14,6 @@ one at the same address, and what it said before counts for a lease: it may not 
 schedule sees to it).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto

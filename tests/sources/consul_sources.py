@@ -1,7 +1,5 @@
 """Sources of a stand-in for a Consul, for tests."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random

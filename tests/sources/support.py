@@ -1,7 +1,5 @@
 """What tests of sources share: waiting for states with a deadline, and a clock that ignores stalls."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

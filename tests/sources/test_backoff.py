@@ -1,8 +1,6 @@
 """Back-off: longer after each failure, within bounds, and spread."""
 
 # ruff: noqa: S311 - dice that a seed replays
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 from random import Random

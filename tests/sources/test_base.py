@@ -1,8 +1,6 @@
 """What all sources share: the newest state for a reader who may be slow, and fetching again and again."""
 
 # ruff: noqa: S311 - dice that a seed replays
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from random import Random

@@ -1,7 +1,5 @@
 """Health checks, backups and their settings in files, documents, labels and tags."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

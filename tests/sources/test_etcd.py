@@ -1,7 +1,5 @@
 """VIPs in a real etcd: complete states, and the last good one whatever happens to the etcd."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import AsyncIterator

@@ -1,8 +1,6 @@
 """VIPs in files: what is written counts, what is wrong changes nothing, and nothing counts before it is whole."""
 
 # ruff: noqa: S311 - dice that a seed replays
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """What the file source does when files break, vanish or are replaced. inotify delivers at once, so the clock can be virtual."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Deleting a file is an order, and losing the directory is not."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

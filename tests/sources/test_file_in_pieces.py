@@ -1,7 +1,5 @@
 """A file that is written in place loses nothing until it is quiet. inotify delivers at once, so the clock can be virtual."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import asynccontextmanager

@@ -1,8 +1,6 @@
 """VIPs from a URL, over real connections to a server with bad days."""
 
 # ruff: noqa: S311 - dice that a seed replays
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Callable

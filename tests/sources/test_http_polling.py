@@ -1,7 +1,5 @@
 """When the HTTP source asks, and what it keeps when the answer is bad. All times are the defaults."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from dataclasses import replace

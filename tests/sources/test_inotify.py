@@ -1,7 +1,5 @@
 """The inotify wrapper on a real kernel: what it tells of a directory that changes, comes, goes and is replaced."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

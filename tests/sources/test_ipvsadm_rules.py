@@ -1,7 +1,5 @@
 """VIPs from rules of ipvsadm: what fits is taken, and what does not is named."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Adding a refused or invalid item changes no other VIP, opens no connection, and takes bounded time and memory."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """One VIP a key: slips take nothing away, and of two keys for one VIP the first has it."""
 
-from __future__ import annotations
-
 import json
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Kinds of sources: what a node concludes from them, and how programs and packages add one."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from functools import partial

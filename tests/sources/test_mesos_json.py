@@ -1,7 +1,5 @@
 """Reading JSON: what is there comes out, and what has another shape reads as if it were not there."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

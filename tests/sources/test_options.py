@@ -1,7 +1,5 @@
 """Sources as people write them: what is accepted, and what is said of the rest."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A program pushes its VIPs, and every reader gets the newest state."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 
 import pytest

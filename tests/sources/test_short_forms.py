@@ -1,7 +1,5 @@
 """Backends as strings, and lists in listen, mean what their long forms mean."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

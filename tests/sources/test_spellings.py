@@ -1,7 +1,5 @@
 """A spelling that one kind of input takes is taken by all of them, and means the same."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from unicodedata import normalize

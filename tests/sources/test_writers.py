@@ -1,7 +1,5 @@
 """A file that is still being written removes nothing, unless a reload says that it is complete."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

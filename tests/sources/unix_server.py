@@ -1,7 +1,5 @@
 """An HTTP server on a Unix socket, which works on a virtual clock because such a socket delivers at once."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

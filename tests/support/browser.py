@@ -1,7 +1,5 @@
 """A headless Chromium, driven through its WebDriver, that reports everything a page must not do."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Counts the work that something does."""
 
-from __future__ import annotations
-
 
 def calls_of(monkeypatch, owner, name):
     """A list that gets the arguments of each further call of a function or method, which still does its work."""

@@ -1,7 +1,5 @@
 """Cancels an async call at each of its waits, as :mod:`tests.support.interruptions` interrupts a blocking one."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Generator

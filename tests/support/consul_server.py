@@ -1,7 +1,5 @@
 """A real Consul with ACLs, on loopback. ``tools/fetch_consul.sh`` fetches it."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

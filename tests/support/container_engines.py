@@ -4,8 +4,6 @@ The double does what the documentation of the Docker Engine API (1.41) says of `
 ``/events``, and ``docker events`` of the order in which events come: a stop is ``kill`` with the signal, ``die``, ``stop``.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import time

@@ -1,7 +1,5 @@
 """Restores the package's logger after a test."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Finds file descriptors that were left open."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ here-document up to its end. In what is printed, ``...`` stands for any text wit
 columns are as wide as they are.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A real etcd for the tests of whoever speaks to one, and what they have in common."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stores in a real etcd, for the tests of the engine and of the contract that it keeps."""
 
-from __future__ import annotations
-
 import atexit
 import tempfile
 from collections.abc import AsyncIterator

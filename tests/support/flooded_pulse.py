@@ -1,7 +1,5 @@
 """Starts a heartbeat thread, and floods it until it gives up its priority."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

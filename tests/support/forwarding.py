@@ -1,7 +1,5 @@
 """Repeats scenarios with direct routing and with a tunnel. The fixture ``forward`` gives a test the VIP's setting."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """Fills the kernel's tables, and checks what becomes of health checks. It changes global limits: run it only in a guest."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """A gate on the way to a server: when it closes, every connection is cut, and new ones wait until it opens."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """What tests of the guests' harness share."""
 
-from __future__ import annotations
-
 import contextlib
 import pathlib
 

@@ -1,7 +1,5 @@
 """Checks that take long, and a port that never answers."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import contextmanager
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Network namespaces for tests of host set-up on whatever kernel runs here: made by a thread, entered, and left again."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import queue

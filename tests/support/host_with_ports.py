@@ -1,7 +1,5 @@
 """A balancing host that offers its VIPs at ports of its own addresses."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

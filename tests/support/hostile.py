@@ -1,7 +1,5 @@
 """Values that others may send in place of right ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

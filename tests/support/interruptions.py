@@ -3,8 +3,6 @@
 The tests that use this check the rules for threads, closing and interrupts in ``docs/reference/library.md``.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import signal

@@ -1,7 +1,5 @@
 """Carries out the text for iptables-restore without a kernel."""
 
-from __future__ import annotations
-
 from pyminuteman.host.filter import iptables_rules as rules
 
 OTHERS = {

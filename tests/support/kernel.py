@@ -1,7 +1,5 @@
 """ipvsadm, for tests on a real kernel. It costs some 10 ms a start in a guest, so whole tables go through one ``-R``."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from functools import partial

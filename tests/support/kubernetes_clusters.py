@@ -4,8 +4,6 @@ The double does what "Kubernetes API Concepts" says of lists, parts of them, wat
 ``Status`` objects and the end of its watches are those of a real server (1.34).
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping

@@ -11,8 +11,6 @@ The LAN's addresses are those of docs/how-to/floating-address.md. No client ever
 learnt, so only an announcement can lead it to a new holder, however long a test waits.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Servers of tests, whose connections a thread accepts."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

@@ -5,8 +5,6 @@
 in ``stand_ins``, which come first in the ``PATH``: ``systemctl`` and ``journalctl`` for the daemon's unit, ``ssh`` and ``scp``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

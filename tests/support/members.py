@@ -1,7 +1,5 @@
 """Nodes as processes: started, signalled, listened to."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Memberships on a network in memory."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

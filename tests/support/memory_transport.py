@@ -8,8 +8,6 @@ It passes the real transport's contract suite. Datagrams are bytes, limited by t
 cut them off. Delays use trio's clock, so under an autojumping one they take no real time.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Hypothesis strategies for everything that nodes say, and one fixed message of each type."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 

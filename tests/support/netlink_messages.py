@@ -3,8 +3,6 @@
 Written from linux/ip_vs.h and from dumps of a 6.1 kernel, and not from our C code, which it is there to contradict.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

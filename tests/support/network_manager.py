@@ -1,7 +1,5 @@
 """A real NetworkManager for one node of a :class:`~tests.support.lan.Lan`. ``tools/fetch_network_manager.sh`` unpacks it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The checks of interrupts that a node and a membership share. ``use`` makes calls, and asserts that they are right."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import pickle

@@ -4,8 +4,6 @@ ipvsadm must confirm that the part is missing, so that a fault of ours is not ta
 (``testing/test_kernel_guest.py``).
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from errno import EAFNOSUPPORT, ENOENT

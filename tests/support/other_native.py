@@ -3,8 +3,6 @@
 tests/csrc builds some with sanitizers.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import sys

@@ -1,7 +1,5 @@
 """Makes the test's host one that has only iptables, so that the product chooses it as it would for a user."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import tempfile

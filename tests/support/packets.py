@@ -1,7 +1,5 @@
 """Packets as bytes, built without the product's code."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

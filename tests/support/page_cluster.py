@@ -1,7 +1,5 @@
 """What a daemon would answer about a made-up cluster: the JSON of the API, from one seed, and changed as the test says."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, datetime, timedelta
 from random import Random

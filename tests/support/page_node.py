@@ -3,8 +3,6 @@
 Its kernel is the fake one, so it needs no privileges, and sends nothing to its backends.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -3,8 +3,6 @@
 Needs chromium and chromium-driver.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from io import BytesIO

@@ -1,7 +1,5 @@
 """The page as a daemon would serve it, with a made-up cluster behind: real sockets on loopback, and faults as the test says."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

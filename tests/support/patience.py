@@ -1,7 +1,5 @@
 """Membership timeouts for tests that are not about failure detection: a node that a busy machine stalls is not suspected."""
 
-from __future__ import annotations
-
 from pyminuteman.membership import MembershipConfig
 
 _TIMEOUTS = dict.fromkeys(

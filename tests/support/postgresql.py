@@ -1,7 +1,5 @@
 """Debian's PostgreSQL on the machines of a test, a stand-in for Patroni's role endpoint, and clients with the real libpq."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import functools

@@ -1,7 +1,5 @@
 """The names that the package promises."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

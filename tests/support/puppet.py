@@ -4,8 +4,6 @@ The requests that our C code packs are read byte by byte, and answered as a 6.1 
 it was asked for, errors always, dumps in several datagrams. ``misbehave`` sees every honest answer and may send another.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -1,7 +1,5 @@
 """Two hosts with daemons, servers and clients, and a third for a registry. Use it in tests with the mark ``kernel``."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Relay: stands between the C module and the real kernel, so that others can be let in between two datagrams of a dump."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

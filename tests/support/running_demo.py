@@ -1,7 +1,5 @@
 """The demo's cluster of real daemons, while it runs: what it says, line by line, and where its web page is."""
 
-from __future__ import annotations
-
 import queue
 import signal
 import subprocess

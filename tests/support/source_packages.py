@@ -1,7 +1,5 @@
 """Packages that add a kind of source, laid out as pip installs them."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

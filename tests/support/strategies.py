@@ -4,8 +4,6 @@ Addresses and ports come from small pools, so that two tables drawn one after th
 """
 
 # ruff: noqa: S104 - 0.0.0.0 is a mask here
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import IPV4, IPV6

@@ -3,8 +3,6 @@
 It is process 1 of a PID namespace, with the units that are shipped and hardly any others.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

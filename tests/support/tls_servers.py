@@ -1,7 +1,5 @@
 """Runs a real server for a check to ask, and issues its certificates."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 from contextlib import contextmanager

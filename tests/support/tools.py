@@ -1,7 +1,5 @@
 """Tools that a test needs: without one it is skipped, or fails where everything is expected to be there."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from typing import NoReturn

@@ -1,7 +1,5 @@
 """A balanced host on which tests break one thing, run ``minuteman trace``, and type the line that it prints."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -6,8 +6,6 @@ A director's own clients can use a routed VIP only if they bind to another addre
 that come from one of its own addresses. So the twins are set up in that way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

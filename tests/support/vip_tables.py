@@ -1,7 +1,5 @@
 """The table that the daemon makes of a VIP."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyminuteman.ipvs import Destination, Service

@@ -1,7 +1,5 @@
 """Runs asynchronous tests on a virtual clock, so that they take no real time and count as quick tests."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import wraps

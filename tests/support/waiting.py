@@ -1,7 +1,5 @@
 """The one way in which tests wait: for a condition, with a deadline that only a fault reaches, even on a busy machine."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 It uses real sockets, real TLS, real HTTP/1.1.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager

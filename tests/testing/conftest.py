@@ -1,7 +1,5 @@
 """Run directories of a test's own."""
 
-from __future__ import annotations
-
 import os
 import pathlib
 import shutil

@@ -1,7 +1,5 @@
 """Clusters of network namespaces, on the real kernel. Skipped without root or iproute2."""
 
-from __future__ import annotations
-
 import os
 import pathlib
 import select

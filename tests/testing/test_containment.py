@@ -1,7 +1,5 @@
 """A guest plays a developer's machine, on which root runs a careless test."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

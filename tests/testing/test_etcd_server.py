@@ -1,7 +1,5 @@
 """An etcd that is treated badly is treated so by the time the call returns."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.etcd import needs_etcd

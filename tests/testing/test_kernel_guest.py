@@ -1,7 +1,5 @@
 """The guest kernel harness: each test boots guests of its own (0.6 s each), on any machine that can."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """What a test needs and is not there: a skip with its reason, and under CI a failure, so that CI loses no test silently."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.tools import missing, needs, tool

@@ -3,8 +3,6 @@
 A run that boots a guest takes two to three seconds, so each checks much.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pathlib

@@ -3,8 +3,6 @@
 Each boots in three seconds or so, so each checks much.
 """
 
-from __future__ import annotations
-
 import os
 import pathlib
 import signal

@@ -1,7 +1,5 @@
 """A kernel's package made ready for QEMU: what is taken of it, and what it is refused for. No QEMU is needed."""
 
-from __future__ import annotations
-
 import lzma
 import pathlib
 import shutil

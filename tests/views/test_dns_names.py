@@ -1,7 +1,5 @@
 """The full DNS names of VIPs, from a node's state to the lines of ``status`` and ``backends``."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any

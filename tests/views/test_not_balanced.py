@@ -1,7 +1,5 @@
 """What a program is told when its VIPs do not work on this host."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.api.schema import Problem

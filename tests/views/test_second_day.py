@@ -1,7 +1,5 @@
 """What the status says when hosts disagree, or when one is away."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 import pytest

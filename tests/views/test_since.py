@@ -1,7 +1,5 @@
 """After a restart, a time is the true one, or says that the state has lasted at least since then."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any

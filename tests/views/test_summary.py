@@ -3,8 +3,6 @@
 A drain is nothing wrong, and unknown is neither good nor bad.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

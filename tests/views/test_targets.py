@@ -1,7 +1,5 @@
 """How operations name a node, a backend or a VIP."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.views.targets import BadTarget, checked_reason, find_backend, find_node, find_node_to_forget, find_vip

@@ -1,7 +1,5 @@
 """What the answers of the API say, and why."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

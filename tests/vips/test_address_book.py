@@ -1,7 +1,5 @@
 """The address book: names in both families, and whose a DNS name is."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Health checks as people write them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A check is refused if its program or its CA file is of no use on this host."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

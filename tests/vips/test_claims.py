@@ -1,7 +1,5 @@
 """Claims on one VIP: joined without regard to the order in which they were heard, and ordered without a clock."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """Labels: what is understood, what is refused and why, and that one bad label costs itself alone."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

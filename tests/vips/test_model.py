@@ -1,7 +1,5 @@
 """VIPs and backends: what cannot be is refused where it is built, in words that say what is accepted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

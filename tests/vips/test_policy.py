@@ -1,7 +1,5 @@
 """Who may claim what: networks, ports, backends, and who was first."""
 
-from __future__ import annotations
-
 from ipaddress import ip_network
 from itertools import permutations
 from typing import Any

@@ -1,7 +1,5 @@
 """One VIP as the kernel should hold it: who takes connections, and why the others do not."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

@@ -1,7 +1,5 @@
 """A value of every setting of a VIP goes through every path. The model's fields say which settings there are."""
 
-from __future__ import annotations
-
 import json
 import runpy
 from dataclasses import dataclass, fields, replace

@@ -4,8 +4,6 @@
 Every node serves the address at all times, so the provider alone says who has it, and no election is needed.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import subprocess

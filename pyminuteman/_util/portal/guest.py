@@ -1,7 +1,5 @@
 """Keeps a part open in the thread of another one, on which it rests as a store does on its membership."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any

@@ -1,7 +1,5 @@
 """What the objects have in common that a program holds of a running part: nodes, memberships and their subscriptions."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import NoReturn, Self

@@ -4,8 +4,6 @@ A signal handler may raise, or make a call of its own, between any two steps of 
 ``Future`` take a lock in Python code, which then stays taken. Here, no caller ever holds anything that another one needs.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

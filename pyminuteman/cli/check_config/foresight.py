@@ -1,7 +1,5 @@
 """What ``check-config`` can learn from this host before the start. It reads local files and routes, and sends nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 A file that is missing or closed to this user is no mistake, since the configuration may be meant for another host or user.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """``minuteman check-config``: checks the daemon's configuration."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

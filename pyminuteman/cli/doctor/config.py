@@ -1,7 +1,5 @@
 """The options of ``minuteman doctor``, from the daemon's configuration."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import fields

@@ -1,7 +1,5 @@
 """Removes the host ports that a stopped daemon has left in the kernel, where they would swallow another server's clients."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pyminuteman.controller.kernel.ledger import FILE_NAME, Ledger

@@ -1,7 +1,5 @@
 """``minuteman doctor``: checks this host for what VIPs need, and sets it up."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import Counter

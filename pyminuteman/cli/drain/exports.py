@@ -1,7 +1,5 @@
 """Which exported addresses the drain of a node withdraws, and whether another node announces them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 

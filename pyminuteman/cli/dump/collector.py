@@ -1,7 +1,5 @@
 """Collects the parts of a dump independently, each with its own deadline and size limit."""
 
-from __future__ import annotations
-
 import errno
 import re
 import threading

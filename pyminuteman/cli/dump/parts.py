@@ -1,7 +1,5 @@
 """The parts of a dump: the daemon's API, the kernel, /proc, external programs and doctor's findings."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -1,7 +1,5 @@
 """``minuteman dump``: collects diagnostics in one archive."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """``minuteman ipvs plan``, ``apply`` and ``flush``: converge the kernel's table to a desired one."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import click

@@ -1,7 +1,5 @@
 """``minuteman ipvs drain``: takes one destination out of service, or puts it back."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """``minuteman ipvs list``, ``connections`` and ``info``: the read-only subcommands."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import sys

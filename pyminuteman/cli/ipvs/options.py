@@ -1,7 +1,5 @@
 """Options of verbs that work on the kernel's table: files, scopes, services."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any

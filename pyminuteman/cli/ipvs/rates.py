@@ -3,8 +3,6 @@
 The kernel's estimates are integers smoothed over about eight seconds; these cover exactly the time between two readings.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """``minuteman ipvs zero``, ``timeouts`` and ``daemons``."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from typing import Any

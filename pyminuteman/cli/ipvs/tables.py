@@ -5,8 +5,6 @@ puts 192.168.0.1 before 10.0.0.1), firewall marks above 2**31 - 1 are not negati
 shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 

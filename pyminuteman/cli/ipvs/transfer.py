@@ -1,7 +1,5 @@
 """``minuteman ipvs export`` and ``import``: the whole table as text, and back."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import click

@@ -1,7 +1,5 @@
 """Helpers for the subcommands that change the table: show the plan, apply it, report the result."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Waits until removed destinations have no connections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from pyminuteman._util.strings import counted

@@ -4,8 +4,6 @@ The format (docs/without-a-daemon.md, desired.schema.json) covers everything the
 round-trips through :func:`from_plain`. ``statistics`` and ``kernel`` are ignored on input.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Reading a desired table from a file, whatever its format; every error names the file and the line."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from contextlib import nullcontext

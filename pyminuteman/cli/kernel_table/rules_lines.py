@@ -3,8 +3,6 @@
 For error messages only; :func:`pyminuteman.ipvs.parse_table` has already accepted the text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from pyminuteman.errors import ConfigurationError

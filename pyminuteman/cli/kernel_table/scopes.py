@@ -1,7 +1,5 @@
 """Parsing of ``--scope`` and of a file's ``scope``. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import reduce

@@ -3,8 +3,6 @@
 Most defaults are left out, so that people can read it; the JSON form has every key.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from typing import Any

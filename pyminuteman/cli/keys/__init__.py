@@ -3,8 +3,6 @@
 Keys are passed in files or on standard input, never as arguments, which other users can see.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

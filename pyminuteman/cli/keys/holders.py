@@ -1,7 +1,5 @@
 """The keys that each node holds, by their gossiped ids, which are not secret."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """``minuteman keys status``: which node has and uses which key."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``minuteman members forget``: removes a dead member from the cluster."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

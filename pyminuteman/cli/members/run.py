@@ -1,7 +1,5 @@
 """``minuteman members run``: the node, its signals and its output."""
 
-from __future__ import annotations
-
 import gc
 import json
 import logging

@@ -1,7 +1,5 @@
 """``minuteman members``: the command group, and the options of ``members run``."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from typing import Any, Final, cast

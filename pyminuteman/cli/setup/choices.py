@@ -1,7 +1,5 @@
 """Chooses a new node's address and a new cluster's range of VIPs, and tells which addresses are the host's own. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address

@@ -1,7 +1,5 @@
 """Finds out whether this host can hold a floating address, and makes it forward, which the daemon does not do by itself."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The configuration is written after the key, and all later steps follow from it. 
 next one, and a run on a finished host changes nothing.
 """
 
-from __future__ import annotations
-
 import time
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """What set-up finds out about this machine, and what it changes there. It never replaces a file."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Chooses where a new node listens for the other members, and says so. It keeps that port off the Internet if it can."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The files that set-up writes, and the advice that it prints. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """``minuteman vips``: the command group and its subcommands."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

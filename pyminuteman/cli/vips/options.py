@@ -1,7 +1,5 @@
 """Options of ``minuteman vips show`` and ``apply``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

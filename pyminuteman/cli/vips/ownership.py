@@ -7,8 +7,6 @@
 3. IPVS's timeout for idle connections is raised as by the host's set-up, which needs to know the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property

@@ -5,8 +5,6 @@
 :mod:`pyminuteman.controller.backends.checks.long_failures` says what they mean. A file that cannot be read counts as empty.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``minuteman vips show``: the sources' VIPs and the resulting kernel table."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Text and JSON output for VIPs. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

@@ -18,8 +18,6 @@ This folder uses these words, and ``docs/internals/health.md`` has the rules beh
 - *copier*: A node that publishes the claims and results of an absent node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from math import inf

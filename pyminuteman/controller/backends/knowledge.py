@@ -1,7 +1,5 @@
 """What a decision on backends starts from. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

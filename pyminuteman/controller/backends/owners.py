@@ -9,8 +9,6 @@ Each node lists such addresses of its host in the register ``addresses/ID``. Unl
 5. While a node is away, the others keep its list: see :mod:`~pyminuteman.controller.departures`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from typing import Final

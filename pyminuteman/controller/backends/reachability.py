@@ -1,7 +1,5 @@
 """What the membership says of each member's host, by address. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

@@ -10,8 +10,6 @@ of evidence is a field of :class:`Evidence` and a function that grades it. The w
 A client's failing connection only makes this host probe. How its accepted connections fare is the weakest doubt, and no more.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from operator import itemgetter
 from typing import Final, NamedTuple

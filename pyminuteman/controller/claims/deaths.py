@@ -7,8 +7,6 @@
 3. Both times are part of the node's absence. So they outlast the nodes that saw them, which may restart or be replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from math import ceil, inf

@@ -8,8 +8,6 @@ A node that delegates still uses its own reading. It only does not send it, so a
    once if fewer than two publishers are left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from math import inf
 from typing import Final

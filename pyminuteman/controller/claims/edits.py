@@ -13,8 +13,6 @@ The refused and the kept parts of an edit are stamped with its number. Each stam
 the claims, so the rules hold across a restart. Other nodes do not read the stamps: to them a kept part is an ordinary claim.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

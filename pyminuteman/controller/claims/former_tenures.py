@@ -9,8 +9,6 @@
 4. Of each kind, the last :data:`FORMER_MAX` are kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from heapq import nlargest

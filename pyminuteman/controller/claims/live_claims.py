@@ -4,8 +4,6 @@ The rules are those of :mod:`~pyminuteman.controller.claims.orphans`. A VIP may 
 others are summed up once for all of the absent ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, lru_cache

@@ -1,7 +1,5 @@
 """Writes the mistakes in VIP files to the log, each once while it lasts."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -8,8 +8,6 @@
 4. A refusal causes one event, and shows in the status while it lasts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import chain, groupby, islice
 from operator import sub

@@ -5,8 +5,6 @@
 3. What is left of the reserve is for the reports on drains and the results of checks.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Final

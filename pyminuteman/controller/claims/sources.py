@@ -8,8 +8,6 @@
 5. A VIP that has not changed stays the same object, whatever the source hands over. The node then does no work for it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -12,8 +12,6 @@ same one only by having had the same reading.
    were a VIP's only ones and the others now list different ones, as after a database's failover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final

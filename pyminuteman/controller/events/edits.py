@@ -1,7 +1,5 @@
 """Tells what an edit has done to a VIP, and in which source and on which host it was made. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A failure lasts until the backend works again or is taken out on purpose, whatever reasons it has in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Of each kind and level, the first ten lines in five seconds are logged. The othe
 them.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, field
 from math import inf

@@ -6,8 +6,6 @@
    while its server is still starting. Any other reason, such as a drain or a failed health check, is the backend's own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@
 3. Texts are built only when somebody reads them.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -17,8 +17,6 @@ it makes the kernel's leases equal to :attr:`Election.held`, and only then sends
 clock.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Notices when the host's own firewall would stop outside clients. Connections from the host itself do not show that."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Final, NoReturn

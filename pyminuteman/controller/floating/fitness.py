@@ -4,8 +4,6 @@ Every move breaks the open connections of all VIPs at the addresses. So a holder
 better.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -9,8 +9,6 @@
 6. It also announces every ten seconds or so, unless it hears nothing. A contender may have come and gone while they were apart.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 from typing import Final

@@ -4,8 +4,6 @@ It starts before the rest of the node, which may take longer than a lease lasts.
 leases of the last run, and asks who has the other addresses.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """The status of a floating address, and its problems with their fixes. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Carries out the election for the floating addresses of one family on one device: its packets and its leases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from math import inf

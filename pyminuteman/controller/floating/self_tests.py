@@ -8,8 +8,6 @@ connects to the backends. A routed server may refuse or ignore that and still se
 no backend's host shows any sign of life.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What the desired state says of the services at floating addresses. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

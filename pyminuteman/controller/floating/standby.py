@@ -18,8 +18,6 @@
    switch, it gets the address back before a standby takes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from math import ceil, inf

@@ -5,8 +5,6 @@ knows what a missing VIP means, and no confirmation counts twice. It also has th
 that has moved, even across a restart, is not taken for a loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Notices when another program keeps undoing our repairs, so that the two do not spin. Pure."""
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum, auto
 from typing import Final

@@ -1,7 +1,5 @@
 """Deletes the conntrack entries of :mod:`~pyminuteman.controller.kernel.stranded_flows`: the task and its I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

@@ -11,8 +11,6 @@
    its destinations, because otherwise this host has applied the removal already.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Prometheus-style histograms of durations. Pure."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -7,8 +7,6 @@ A connection to a VIP must never reach a port of the host itself. So a VIP is an
 removed service stays in IPVS, empty and refusing connections, until it is withdrawn (:meth:`HostFollower.announced`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial

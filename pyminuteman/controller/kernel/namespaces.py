@@ -10,8 +10,6 @@
 5. Namespaces use a small thread pool of their own; a failing one affects neither the others nor the host.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Mapping

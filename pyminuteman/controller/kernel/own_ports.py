@@ -4,8 +4,6 @@ They have their own desired table, reconciler and ledger, are not published, and
 Leftovers of a killed daemon are removed once all sources can be read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """What does not work on the host, in the form in which the status shows it."""
 
-from __future__ import annotations
-
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import StepStatus
 

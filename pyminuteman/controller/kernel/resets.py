@@ -10,8 +10,6 @@ IPVS only forgets them. A client that is waiting for an answer would hang, and a
 4. No later process can find these connections. So an exit waits for the rounds that can help, for ``EXIT_SECONDS`` at most.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

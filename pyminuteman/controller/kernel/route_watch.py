@@ -5,8 +5,6 @@
 3. Whatever fails is repeated with back-off.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from functools import partial

@@ -8,8 +8,6 @@
 4. A rule set that cannot be written shows in the status, and is retried with back-off. That never delays the other sets.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -4,8 +4,6 @@ It says which VIPs need a rule in Docker's chain (:mod:`pyminuteman.host.filter.
 writes. It sets hairpin mode (:mod:`pyminuteman.host.hairpin`) itself. A host without such backends is not touched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from math import inf
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Separate from :mod:`~pyminuteman.controller.status.snapshot`, so that using a reconciler does not import membership.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -8,8 +8,6 @@ entry), and every later packet renews the entry. So such a flow stays unanswered
 3. A flow that IPVS has balanced stays if it is masqueraded or has had a reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

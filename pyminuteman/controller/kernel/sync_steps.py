@@ -1,7 +1,5 @@
 """The values that the steps of one :mod:`~pyminuteman.controller.kernel.sync` pass on, and its result."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ closed ones included, and its schedulers skip one that has reached it (``IP_VS_D
 adds the connections that the destination has there when the trial begins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ The two take the identity from each other every five seconds. Each of them sees 
 one member whose address alternates. A single conflict or move is normal: a state directory was restored, or a host has moved.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Peers are expected if contacts are configured or members were known; not on a cluster's first node, nor after all have left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from math import inf
 from typing import Final

@@ -1,7 +1,5 @@
 """The names by which people are shown nodes. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from functools import cached_property

@@ -6,8 +6,6 @@
 4. Nor is a retired one: its host is long dead, and nothing but a drain is left of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 

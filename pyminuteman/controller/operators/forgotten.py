@@ -5,8 +5,6 @@ addresses belong to nobody, and its claims are void. A member that is alive is n
 register.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final

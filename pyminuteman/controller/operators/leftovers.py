@@ -9,8 +9,6 @@
 Writes raise :class:`~pyminuteman.kv.errors.StoreError`, and can be repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final

@@ -14,8 +14,6 @@ Undoing writes an undo record in its place, so that every node can report who un
 Writes raise :class:`~pyminuteman.kv.errors.StoreError` if the store fails, and can be repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

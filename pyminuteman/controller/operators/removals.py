@@ -9,8 +9,6 @@
 :mod:`pyminuteman.controller.kernel.consent` applies orders and confirmations to a kernel's table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Final

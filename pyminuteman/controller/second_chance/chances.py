@@ -16,8 +16,6 @@ A report names the backend, but not the VIP. If several VIPs use that backend, a
 worst, a client of another one is then refused a second later.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Mapping
 from math import inf

@@ -10,8 +10,6 @@ A reset names the backend, but not the VIP. Its client gets a nudge from each VI
 others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 

@@ -7,8 +7,6 @@ The packet filter reports them (:mod:`pyminuteman.host.second_chance.rules`),
 The same rules sample connections, for :mod:`~pyminuteman.controller.backends.watchers.outliers`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial

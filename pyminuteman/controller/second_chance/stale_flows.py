@@ -5,8 +5,6 @@ loses one to four seconds. A deletion cannot be undone, and breaks a handshake t
 met a refusal or silence there itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple

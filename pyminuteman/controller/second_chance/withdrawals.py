@@ -1,7 +1,5 @@
 """Remembers the backends that VIPs have just lost, since a refusal may still be on its way from one. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

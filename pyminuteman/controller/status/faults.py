@@ -1,7 +1,5 @@
 """Collects invalid claims, overrides and health reports for the API. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

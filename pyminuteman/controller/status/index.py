@@ -4,8 +4,6 @@ A node's snapshots share one index. Each lookup names the VIPs that it is about,
 differs from the last lookup. So it is right for any snapshot and in any thread, and costs nothing while nobody asks.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter

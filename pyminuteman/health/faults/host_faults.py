@@ -7,8 +7,6 @@
    Evictions count when they are so frequent that they may well hit a check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from errno import EADDRNOTAVAIL, EAGAIN, EMFILE, ENFILE, ENOBUFS, ENOMEM, EPERM
 from math import inf

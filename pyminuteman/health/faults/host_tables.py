@@ -1,7 +1,5 @@
 """Reads how full the kernel's conntrack and neighbour tables are, in the network namespace of the calling thread."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections import Counter

@@ -1,7 +1,5 @@
 """Keeps what checks and probes have learnt about the faults of this host."""
 
-from __future__ import annotations
-
 import threading
 from time import monotonic  # noqa: TID251 - the kernel fills its tables in real time
 

@@ -4,8 +4,6 @@ The caller enforces the deadline by cancelling. What is sent may hold a secret, 
 word is.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -8,8 +8,6 @@ A closed port refuses a datagram with an ICMP error, but Linux sends each peer o
 3. A refusal expires, because other ports may use up the errors for ever.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from math import inf

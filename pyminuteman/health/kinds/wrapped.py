@@ -1,7 +1,5 @@
 """Adds notes to a check without hiding how it can be run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from pyminuteman.health.checks import Check

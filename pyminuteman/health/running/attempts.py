@@ -4,8 +4,6 @@ Every check and probe that does not pass ends in :func:`failed` or :func:`timed_
 silence and a failed command. A refusal or a wrong answer has come from the backend, and counts whatever state this host is in.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import trio

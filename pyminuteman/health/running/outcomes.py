@@ -1,7 +1,5 @@
 """Turns what C says of a check (``struct pmm_result``) into the check's result."""
 
-from __future__ import annotations
-
 import os
 
 from pyminuteman.health._native import lib

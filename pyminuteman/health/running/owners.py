@@ -1,7 +1,5 @@
 """Tells whose a check is, for sharing places and descriptors fairly."""
 
-from __future__ import annotations
-
 from pyminuteman.health.checks import Check, CommandCheck
 from pyminuteman.health.kinds.wrapped import unwrapped
 from pyminuteman.health.running.connections import plain_connection

@@ -3,8 +3,6 @@
 Only our own device is read or changed, and only routes with our protocol number (77). Changes are idempotent.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -19,8 +19,6 @@ Open connections need their source. So a source that is replaced stays on the de
 marked by a route from itself to itself, which outlasts a restart.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The dummy device that has the VIP addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -8,8 +8,6 @@ Calls block, and may raise HostSetupError.
 4. What a place had before we came is not ours.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Collection, Mapping

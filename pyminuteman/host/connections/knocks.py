@@ -26,8 +26,6 @@ A client gets no knock if IPVS masquerades a new connection from its port. If it
 for an answer.
 """
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

@@ -4,8 +4,6 @@ With NAT, IPVS makes the destination the source of an entry's replies (``ip_vs_u
 of routed and tunnelled connections do not name it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from time import monotonic  # noqa: TID251 - this is a driver

@@ -7,8 +7,6 @@ segments that never arrive. TCPMSS lowers the MSS of a SYN to what fits the rout
 They are in the table ``mangle``, apart from the other rules, so that a kernel without its modules loses nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

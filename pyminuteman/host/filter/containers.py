@@ -15,8 +15,6 @@ An ``accept`` in another table cannot undo a drop, so our rules are in DOCKER-US
 3. Like IPVS's table, the rules stay when the daemon ends. The next daemon removes those that it does not need.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple

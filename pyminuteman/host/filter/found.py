@@ -5,8 +5,6 @@ lack a group of rules, or exempt an address from masquerading that the process s
 Only the source addresses of doctor's rules follow the routes. A daemon looks after its own.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable
 from dataclasses import astuple, replace

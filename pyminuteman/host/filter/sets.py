@@ -5,8 +5,6 @@ port). At an address that is not ours alone, only the listed *shared* services a
 IPVS forwards is masqueraded, except services known to be foreign.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, Self

@@ -1,7 +1,5 @@
 """Finds the VIPs that share a backend, whose replies iptables cannot tell apart. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate

@@ -1,7 +1,5 @@
 """Keeps the packet filter's sources (:mod:`pyminuteman.host.filter.sources`) in line with a namespace's routes. Calls block."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol

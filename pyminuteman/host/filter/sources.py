@@ -12,8 +12,6 @@ Everywhere else masquerading stays, because it follows a new address by itself, 
 The rules go by routes and not by backends, so they are there before a backend's first connection.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

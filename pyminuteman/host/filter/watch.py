@@ -4,8 +4,6 @@ nftables, and so iptables-nft, counts its transactions (nf_tables_getgen in net/
 no such number, so its tables are read by the socket options of include/uapi/linux/netfilter_ipv4/ip_tables.h, and summed up.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

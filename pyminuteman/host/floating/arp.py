@@ -8,8 +8,6 @@ Nobody knows which of a host's devices reach the LAN, so all get the settings. T
 ``all`` can only be written in /proc/sys, and would override a stricter value that an operator has given to one device.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection
 from struct import Struct

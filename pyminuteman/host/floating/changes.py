@@ -1,7 +1,5 @@
 """Tells when the devices or addresses that matter to floating addresses have changed, by the notices of rtnetlink(7)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection
 from typing import Final

@@ -3,8 +3,6 @@
 It sends nothing, so only the daemon can tell who answers on the LAN.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final
 

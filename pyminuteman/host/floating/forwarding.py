@@ -1,7 +1,5 @@
 """Whether this host forwards the replies to outside clients (Documentation/networking/ip-sysctl.rst). Calls block."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds the LAN of a floating address among this host's devices, by rtnetlink(7). Calls block, and may raise OSError."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from errno import ENODEV

@@ -5,8 +5,6 @@ or restarts, and removes it by itself if nobody renews it. The short lifetime al
 programs.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection
 from dataclasses import dataclass

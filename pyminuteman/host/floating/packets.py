@@ -4,8 +4,6 @@ They are ordinary packets, which any machine that has the address answers. A nod
 rank, in a field that other machines ignore: the target hardware address in ARP, and a nonce option (RFC 3971) in NDP.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Sends and receives the packets of ARP or NDP on one device, through a socket of packet(7). No call blocks."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

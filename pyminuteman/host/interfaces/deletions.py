@@ -1,7 +1,5 @@
 """Notices when another program deletes one of our routes."""
 
-from __future__ import annotations
-
 import socket
 from typing import Final
 

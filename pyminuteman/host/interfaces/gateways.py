@@ -3,8 +3,6 @@
 A router may drop everything else that is sent to it. Asking through the kernel takes only CAP_NET_ADMIN, and no packet socket.
 """
 
-from __future__ import annotations
-
 import socket
 from errno import ENOENT, EOPNOTSUPP
 from struct import Struct

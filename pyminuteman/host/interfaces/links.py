@@ -3,8 +3,6 @@
 Not thread safe; :class:`~pyminuteman.host.announcing.announcements.VIPAddresses` has the lock.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

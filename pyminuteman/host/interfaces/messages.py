@@ -3,8 +3,6 @@
 The numbers and layouts are those of include/uapi/linux/{netlink,rtnetlink,if_addr}.h.
 """
 
-from __future__ import annotations
-
 from socket import AF_INET, AF_INET6
 from struct import Struct
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Finds the addresses that stand for this host and no other, and notices when they change. Calls may raise OSError."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Collection, Iterable, Mapping

@@ -8,8 +8,6 @@
 5. After a change of a route or a device, only the networks that it may concern are asked again. Other changes need a new map.
 """
 
-from __future__ import annotations
-
 import socket
 from bisect import bisect_right, insort
 from collections.abc import Iterable, Iterator

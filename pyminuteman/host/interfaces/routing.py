@@ -3,8 +3,6 @@
 The numbers and layouts are those of include/uapi/linux/{rtnetlink,if_link,if_addr,if_arp,fib_rules,nexthop}.h.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network

@@ -1,7 +1,5 @@
 """Reads the sockets of this host's own programs (Documentation/networking/proc_net_tcp.rst). Calls block."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import suppress

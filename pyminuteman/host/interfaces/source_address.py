@@ -1,7 +1,5 @@
 """The IPv4 address that a namespace's own connections come from, as the kernel chooses it."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

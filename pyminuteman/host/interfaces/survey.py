@@ -1,7 +1,5 @@
 """Reads this host's addresses and routes, by the dump requests of rtnetlink(7)."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import IPv4Network, ip_address
 from struct import Struct

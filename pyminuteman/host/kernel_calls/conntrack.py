@@ -1,7 +1,5 @@
 """Sockets of netfilter's netlink family, and changes to conntrack entries through them. Calls block."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress

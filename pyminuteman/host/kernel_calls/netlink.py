@@ -4,8 +4,6 @@ Headers are in the host's byte order. Callers that must not block use :func:`mes
 own.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket

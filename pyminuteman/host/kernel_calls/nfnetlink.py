@@ -4,8 +4,6 @@ The layouts and numbers are those of ``include/uapi/linux/netfilter/nfnetlink{,_
 host's byte order, and values in network order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import IntEnum
 from functools import cache

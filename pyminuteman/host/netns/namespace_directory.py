@@ -4,8 +4,6 @@ An entry is a mounted namespace (``ip netns add``) or a file holding the path of
 Symbolic links and world-writable directories are refused, because a privileged process programs whatever an entry names.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -4,8 +4,6 @@ Child processes, new sockets, ``/proc/sys/net`` and ``/proc/thread-self/net`` fo
 ``/proc/net`` does not.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from errno import EINVAL, EPERM

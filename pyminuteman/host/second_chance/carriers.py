@@ -8,8 +8,6 @@ Conntrack has seen the carrier as a new connection, and does not look again. So 
 for INVALID, although the client's entry is gone.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from contextlib import suppress

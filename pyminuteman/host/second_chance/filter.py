@@ -1,7 +1,5 @@
 """Puts the rules of the second chance into the packet filter, and takes them out. Calls block on the tools."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection
 from contextlib import ExitStack, closing, suppress

@@ -6,8 +6,6 @@ never delay it. Our own nudges pass through the queue too (:mod:`~pyminuteman.ho
 Samples and half-open checks are logged to sockets of their own, so that they cannot crowd refusals out.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress

@@ -10,8 +10,6 @@ It is a reset from the VIP whose sequence and acknowledgement numbers are 0.
   Any other acknowledgement number would be INVALID, and the usual rules would drop it.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ The kernel could add each packet's conntrack entry, which would name the VIP as 
 kernel has (``CONFIG_NETFILTER_NETLINK_GLUE_CT``), and the backend is enough.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from struct import Struct
 from typing import Final, NamedTuple

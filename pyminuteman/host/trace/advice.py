@@ -1,7 +1,5 @@
 """Who probably owns a rule that drops a packet, and the command that lets the packet pass."""
 
-from __future__ import annotations
-
 from shlex import quote
 
 from pyminuteman.host.trace.rules import CONNTRACK_PRIORITY, Drop

@@ -1,7 +1,5 @@
 """Makes connections, all at once, and records what the kernel shows about each. Calls block."""
 
-from __future__ import annotations
-
 import errno
 import selectors
 import socket

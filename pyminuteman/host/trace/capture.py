@@ -3,8 +3,6 @@
 It sees an arriving packet before the firewall does, and a leaving one after the firewall and the search for the neighbour.
 """
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

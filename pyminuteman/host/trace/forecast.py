@@ -1,7 +1,5 @@
 """The check of ``minuteman doctor`` that reads the host's firewall, and follows imagined connections to VIPs through it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network

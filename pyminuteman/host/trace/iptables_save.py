@@ -1,7 +1,5 @@
 """Reads the output of ``iptables-save -c`` as rules. The matches are those of iptables(8) and iptables-extensions(8)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 The layouts and numbers are those of rtnetlink(7) and ``linux/netfilter/nfnetlink_conntrack.h``.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import struct

@@ -5,8 +5,6 @@ through ``output`` again, now addressed to the backend. A reply keeps the backen
 ``forward`` or ``input`` (ip_vs_ops in net/netfilter/ipvs/ip_vs_core.c, and ip_vs_nat_send_or_cont in ip_vs_xmit.c).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final, NamedTuple
 

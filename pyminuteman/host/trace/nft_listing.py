@@ -1,7 +1,5 @@
 """Reads the output of ``nft -j list ruleset`` as rules. The format is that of libnftables-json(5)."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads the host's firewall, and follows outside clients of floating and exported addresses through it. Calls block."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds the network namespace of a name in /run/netns, of a path, or of a container."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

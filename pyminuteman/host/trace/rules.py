@@ -4,8 +4,6 @@ A test of a rule is true, false, or None where we cannot tell, as for a rate lim
 pass every base chain of a hook: ``accept`` ends only its own base chain, and ``drop`` is final (nft(8), VERDICT STATEMENT).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """A network namespace on the way of a connection, and what can be asked about it. Calls block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cached_property
 from ipaddress import IPv4Interface, IPv6Interface

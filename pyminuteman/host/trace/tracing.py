@@ -1,7 +1,5 @@
 """Connects to a VIP and to each of its backends, and reports what became of the connections. Calls block."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

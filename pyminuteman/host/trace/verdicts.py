@@ -4,8 +4,6 @@ The first packet is followed through each namespace on its way, and then the rep
 packets decides where the connection was lost. Only then are the rules and settings of that place asked why.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Mapping, Sequence

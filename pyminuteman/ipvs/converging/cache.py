@@ -6,8 +6,6 @@
 4. Once both tables are equal, only the services that are packed next need comparing. After any other change, all do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -4,8 +4,6 @@ Converging has four steps: pack the desired state, read the kernel's table, comp
 :mod:`pyminuteman.ipvs.converging.cache` spares the first three the work that an earlier call has done.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from errno import ECANCELED

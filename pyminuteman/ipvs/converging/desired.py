@@ -4,8 +4,6 @@ A service need not be packed again if it is unchanged and comes with the same tu
 Any other collection may have been changed in place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import compress, count
 from operator import is_not

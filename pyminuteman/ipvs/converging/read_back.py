@@ -10,8 +10,6 @@ The note is the type of the destination's record. So the destination is equal to
 has no note.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container
 from dataclasses import replace
 from typing import Final

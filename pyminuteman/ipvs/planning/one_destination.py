@@ -5,8 +5,6 @@ for another destination. It edits the service only for a drain, which lends ``sh
 (:mod:`pyminuteman.ipvs.planning.weight_zero`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Resolves races with other writers of the table."""
 
-from __future__ import annotations
-
 from errno import ECANCELED, EEXIST, ENODATA, ENOENT, ESRCH
 from typing import Final
 

@@ -4,8 +4,6 @@ A destination works if its weight is above 0. Only each service's net loss count
 those known to be out of service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from hashlib import blake2b
 from types import MappingProxyType

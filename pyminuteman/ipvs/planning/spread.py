@@ -5,8 +5,6 @@ net/netfilter/ipvs). With one order everywhere, the first connections of all hos
 schedulers keep the common order, because they map clients to destinations by it.
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 from random import Random
 

@@ -1,7 +1,5 @@
 """What comes of comparing the kernel's table with the desired one."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
 

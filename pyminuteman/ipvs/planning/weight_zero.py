@@ -11,8 +11,6 @@ backend out, in a drain or behind a VIP, its service is adjusted. A table that t
    connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

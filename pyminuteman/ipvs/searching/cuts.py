@@ -7,8 +7,6 @@ plan waits for the search only if the table has no conntrack, or if the schedule
 Conntrack is asked first even if the list of IPVS is short, because that list skips entries when others expire meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace

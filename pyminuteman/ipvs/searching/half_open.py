@@ -5,8 +5,6 @@ the connection as active for another minute (``tcp_states`` and ``tcp_state_acti
 for the connections tells it from a client's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ The counters show a closed connection as inactive for two more minutes, so its s
 call to collect. Without a complete answer, destinations drain until their deadline.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace

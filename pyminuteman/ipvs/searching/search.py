@@ -8,8 +8,6 @@ ip_vs_conn.c). So there are three steps:
 3. The long list is read only for the destinations that conntrack does not know, and only for a limited time.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping

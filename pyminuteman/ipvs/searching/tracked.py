@@ -4,8 +4,6 @@ Conntrack may have been flushed, may time out sooner than IPVS, or may not track
 it accounts for the destination's counters in IPVS.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final

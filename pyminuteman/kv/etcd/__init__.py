@@ -20,8 +20,6 @@ In addition to the invariants in :mod:`pyminuteman.kv.store`:
 Needs httpx2, from the extra ``etcd``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress

@@ -12,8 +12,6 @@
 OWNER is a node's id in 32 hexadecimal digits. Unknown keys and invalid values are ignored and counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from typing import Final

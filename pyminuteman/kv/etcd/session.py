@@ -10,8 +10,6 @@
 4. The lease outlives the process, so a restart within it is invisible. :meth:`leave` revokes it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress

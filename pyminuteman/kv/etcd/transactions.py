@@ -1,7 +1,5 @@
 """Building blocks of a node's etcd transactions. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final

@@ -5,8 +5,6 @@ It is written as JSON, so that people can read it there: a register as base64, a
 true, a set as a list of base64, a map as an object whose keys are ``KIND:NAME``.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

@@ -1,7 +1,5 @@
 """The store for programs without an event loop."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from pyminuteman._util.portal.proxies import Proxy, Stream, blocking, same

@@ -6,8 +6,6 @@ a number out of range, an overlong list or a trailing byte rejects the whole pay
 releases can add them.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Any, Final, assert_never
 

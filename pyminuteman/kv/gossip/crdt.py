@@ -24,8 +24,6 @@ change adds at most one dot, and removes only dots that its writer has seen. :me
 1603.01529.)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from operator import itemgetter

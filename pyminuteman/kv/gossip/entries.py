@@ -15,8 +15,6 @@ delete. A replica that has the log up to a version knows the exact state at that
 5. Changes beyond a gap apply immediately, but the version stays at the start of the gap, so that the gap is requested.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final

@@ -16,8 +16,6 @@ arrived or was refused. Later writes do not count, so busy writers delay nothing
 While a ready neighbour sends the data, no other comparison begins. Each would fetch it again, which a slow link cannot afford.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence, Sized
 from dataclasses import dataclass
 from math import inf

@@ -4,8 +4,6 @@ Pure. :class:`LogPart` and :class:`States` are multicast on each change, and uni
 the comparison with one neighbour (:mod:`pyminuteman.kv.gossip.replication`).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """Setup and teardown of a :class:`GossipStore`."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import AsyncIterator, Iterator

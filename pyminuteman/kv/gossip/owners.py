@@ -3,8 +3,6 @@
 Each owner has at most one visible log and one pending log. A new epoch, or a log that had lapsed, is pending until complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from struct import Struct

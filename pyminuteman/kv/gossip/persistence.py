@@ -13,8 +13,6 @@
 Methods block: from trio, call them in a thread, one at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import shutil

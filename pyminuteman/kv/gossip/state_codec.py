@@ -10,8 +10,6 @@ Input from the network or disk is checked against the limits below and the value
 skipped, so they must stay out of the hashes, or nodes of different versions would exchange the value for ever.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple

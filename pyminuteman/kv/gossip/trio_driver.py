@@ -5,8 +5,6 @@ neighbour by :meth:`Membership.unicast <pyminuteman.membership.Membership.unicas
 run within the block of :func:`~pyminuteman.kv.open_store`.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sized

@@ -9,8 +9,6 @@ Pure, and immutable except for :class:`Ranges`.
    Almeida, Shoker, Baquero, arXiv 1603.01529.)
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ Id lists are one byte string (16 bytes each, 32 with epoch and version), which d
 cannot nest. ``encoding`` and ``decoding`` have the fields of each message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ Pure. The layout is described in ``docs/internals/wire.md``. Readers raise Value
 input; :mod:`pyminuteman.membership.codec` turns these into one error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final, TypeAlias

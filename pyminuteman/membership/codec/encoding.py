@@ -3,8 +3,6 @@
 Pure. The layout is described in ``docs/internals/wire.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, Protocol

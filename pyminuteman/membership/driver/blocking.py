@@ -1,7 +1,5 @@
 """The membership for programs without an event loop."""
 
-from __future__ import annotations
-
 from pyminuteman._util.portal.proxies import Proxy, blocking, same, streaming
 from pyminuteman._util.portal.proxies import Stream as Stream
 from pyminuteman.addresses import Contact, NodeId

@@ -8,8 +8,6 @@ Nothing is acknowledged. But a receiver closes its end only after it has handled
 a node that is about to stop ends its streams and waits for that.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A member's contacts. Those that are DNS names are resolved at the start, and again from time to time."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ A joiner's request goes to the address of its contact, but all that follows goes
 that is wrong, the joiner asks again and again, and never becomes a member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final

@@ -3,8 +3,6 @@
 A goodbye is a datagram. It would overtake a TCP transfer, and the receiver ignores a node that is no longer its neighbour.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Logs lost messages with their remedy, at most once a minute for each cause."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from typing import Final

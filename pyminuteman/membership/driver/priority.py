@@ -5,8 +5,6 @@ Only the pulse (:mod:`pyminuteman.membership.driver.pulse`) needs it, and :func:
 requests it for that thread.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

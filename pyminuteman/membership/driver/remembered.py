@@ -8,8 +8,6 @@ their names for longer. Nothing here is told to other nodes.
 3. It may be on the far side of a split, so it is called now and then. The newest few are called even after they have expired.
 """
 
-from __future__ import annotations
-
 from binascii import crc32
 from collections.abc import Collection, Container, Iterable
 from itertools import islice

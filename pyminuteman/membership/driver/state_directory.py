@@ -11,8 +11,6 @@ A member also has its ``release`` and the ids of its ``keys``, and ``lost_at`` i
 first three fields are required, because a file stored by 0.3.0 has no others.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

@@ -4,8 +4,6 @@ The node never waits for a reader. A backlog of notifications is coalesced to th
 cannot be coalesced: the oldest are dropped, and counted.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import replace

@@ -6,8 +6,6 @@ one go. Send errors (full buffer, no route, firewall) are counted and the datagr
 One contract suite tests both this and the tests' transport in memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

@@ -12,8 +12,6 @@ The table's hash is the sum of the hashes of its *reachable* records. A sum can 
 which nodes forget at different times, do not make tables differ.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Admission of senders: which process may use which node id. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from typing import Final
 

@@ -4,8 +4,6 @@ Pure. Combines the table, the link graph, member statuses and gossip. The rules 
 :mod:`pyminuteman.membership.protocol.members`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The interface between a node and its failure detector. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Protocol
 

@@ -20,8 +20,6 @@ This is the reference implementation, used by the simulation. Real networks use 
 thread (:mod:`pyminuteman.membership.driver.pulse`); ``tests/contracts/test_detectors.py`` checks that the two agree.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import ceil, floor, sqrt

@@ -6,8 +6,6 @@ that is bounded across the cluster (:meth:`Healing.due`). Contacts that a progra
 for a minute (:meth:`Healing.ask`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import floor
 from random import Random

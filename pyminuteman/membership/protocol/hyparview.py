@@ -21,8 +21,6 @@ Differences from the paper:
 - The member table, which HyParView does not have, refills an empty passive view.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf

@@ -18,8 +18,6 @@ The rules, in order:
    and then the first is down at once. Nothing more is announced of it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Membership metrics. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from pyminuteman.membership.protocol.census import Census

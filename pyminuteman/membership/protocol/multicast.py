@@ -11,8 +11,6 @@ Pure. Rules:
 4. A new neighbour is sent the ids of all kept packets, so a brief absence loses nothing.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Pure, and deterministic: the same inputs at the same times give the same effects
 (:mod:`pyminuteman.membership.protocol.steps`), which ``MembershipNode._run`` routes to the others.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Probes on behalf of other nodes. Pure."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

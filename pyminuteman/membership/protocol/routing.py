@@ -5,8 +5,6 @@ cluster. A new edge attaches the nodes behind it. A lost edge matters only if th
 the child has no other parent.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping
 

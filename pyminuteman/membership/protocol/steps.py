@@ -4,8 +4,6 @@ Pure. Unlike :mod:`pyminuteman.membership.effects`, these never leave the core. 
 serial, number or time that shows whether it is stale, and a stale timer does nothing.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TypeAlias
 

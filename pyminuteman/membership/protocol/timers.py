@@ -1,7 +1,5 @@
 """The timers of a node. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 from math import inf

@@ -3,8 +3,6 @@
 Pure. Dicts, not sets, hold the members: their order is that of insertion, the same in every process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from random import Random
 from typing import NamedTuple

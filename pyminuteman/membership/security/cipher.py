@@ -1,7 +1,5 @@
 """What the users of the cipher need to know of it: its interface, the size of its tag, and its failures. Pure."""
 
-from __future__ import annotations
-
 from typing import Final, Protocol
 
 from pyminuteman.membership.errors import MembershipError

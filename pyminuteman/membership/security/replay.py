@@ -4,8 +4,6 @@ Pure. The window is that of RFC 6479 (the anti-replay of IPsec and WireGuard). A
 inside it is accepted once, and a counter behind it is rejected.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import ClassVar, Final, NamedTuple
 

@@ -4,8 +4,6 @@ A snapshot of a machine holds its counters and its random state, so a restored m
 its initialisation vector from the whole message. A repeated nonce then shows only whether two messages are equal.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Self
 
 from pyminuteman.membership._native import ffi, lib

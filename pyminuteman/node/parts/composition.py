@@ -1,7 +1,5 @@
 """Makes the parts of a node from the configuration."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager

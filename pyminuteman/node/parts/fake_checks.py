@@ -1,7 +1,5 @@
 """Answers the health checks and probes of a node whose kernel is a double. A test's backends are made up."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial

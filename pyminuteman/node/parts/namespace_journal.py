@@ -1,7 +1,5 @@
 """The record of what a node has set up in a container's network namespace."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

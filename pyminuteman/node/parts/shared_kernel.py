@@ -1,7 +1,5 @@
 """Lets the tasks and threads of a node share one double of the kernel."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Turns the arguments of :func:`~pyminuteman.node.open_node` into a configuration, by the rules of the daemon's files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Applies a join token to a program's node, as ``minuteman join`` does for a daemon."""
 
-from __future__ import annotations
-
 import logging
 from copy import deepcopy
 from pathlib import Path

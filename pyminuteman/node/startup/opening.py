@@ -1,7 +1,5 @@
 """open_node, which checks its arguments and then takes a node through its :mod:`~pyminuteman.node.startup.stages`."""
 
-from __future__ import annotations
-
 import logging
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Serves the daemon's API, metrics and web page for a node inside a program."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Makes the directory of the API's socket."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -4,8 +4,6 @@ Two would remove each other's addresses. The lock is an abstract unix socket, wh
 released when its process exits. Anyone can bind the name, so a holder that could not program IPVS is ignored.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

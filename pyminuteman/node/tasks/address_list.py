@@ -1,7 +1,5 @@
 """Tells the cluster which addresses this host has: see :mod:`pyminuteman.controller.backends.owners`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

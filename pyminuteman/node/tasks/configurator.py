@@ -4,8 +4,6 @@ Everything that can fail or block comes first (:meth:`Configurator.prepare`), an
 Only the policy's rules for removed sources outlast that turn, until their claims are withdrawn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Looks up what the control loop knows of the health check of a backend behind an exported address."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from pyminuteman.controller.backends.checks.verdicts import finding_of, path_of

@@ -4,8 +4,6 @@ A reading starts several programs, and takes seconds for a large ruleset. So it 
 the services, and gets a small share of the time. What cannot be read is not known to be wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final, NoReturn

@@ -1,7 +1,5 @@
 """Asks backends directly whether they can be reached from this host, and whether they are ready."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A review follows each change of the services at those addresses, and of this nod
 something is in doubt. Otherwise an audit asks one backend, looks at the host's settings and firewall, and repairs the routes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain

@@ -1,7 +1,5 @@
 """Opens the floating addresses of a node, in two steps: their LANs at once, and the rest when the control loop exists."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial

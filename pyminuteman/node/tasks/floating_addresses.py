@@ -5,8 +5,6 @@ follows from them, and gives the control loop this node's entries. It looks at a
 each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from math import inf

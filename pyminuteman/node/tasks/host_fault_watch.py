@@ -1,7 +1,5 @@
 """Tells the status and the event log about faults of this host that harm clients, checks and probes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import cycle
 from typing import Final, NoReturn

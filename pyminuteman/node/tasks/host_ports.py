@@ -4,8 +4,6 @@ IPVS would take a port's connections away from any program. So a port is open on
 That fails if another program came first, and tells one that comes later that the port is taken.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Callable, Iterable, Iterator, Mapping

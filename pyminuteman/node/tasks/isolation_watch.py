@@ -1,7 +1,5 @@
 """Tells the event log when a node has lost all others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NoReturn
 

@@ -7,8 +7,6 @@ Their packets no longer pass this host, so IPVS would keep them until its timeou
    in a moment, and they may go on.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Mapping
 from functools import cache

@@ -1,7 +1,5 @@
 """A DNS server for the names of VIPs. A name is published when the kernel has its VIP."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Final

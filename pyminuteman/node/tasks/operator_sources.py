@@ -11,8 +11,6 @@ A claim carries no more than the name of its source, and a node need not have th
 5. Nothing else removes it. So if it is missing, as after etcd was reinstalled, any node that knew it sets it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Puts our routes back when another program deletes them, as systemd-networkd does with those on lo since version 257."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, NoReturn

@@ -12,8 +12,6 @@ The store keeps a source's claims, but not the secrets of their checks. So the w
 4. Leaving the cluster saves empty documents, since the store on disk keeps its claims.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Samples the counters of the kernel's services, for the web page's history and to notice services removed by others."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Lets a node run while its state directory cannot be written, says so, and saves the files when it can be."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Metric names and help texts for the counters that the daemon's components keep. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Metrics of this process, under the names that all exporters use."""
 
-from __future__ import annotations
-
 import os
 import resource
 import time

@@ -4,8 +4,6 @@ Only a VIP's count of working backends is always there. The other series exist f
 healthy cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 

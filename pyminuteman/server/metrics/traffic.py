@@ -3,8 +3,6 @@
 For speed, backend rows are written without an object each. Empty chunks let other threads run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Final, TypeAlias
 

@@ -9,8 +9,6 @@ index from before a restore. Shorter waits would cost a request for each service
    the query's wait is over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NoReturn

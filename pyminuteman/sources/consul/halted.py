@@ -3,8 +3,6 @@
 An instance that merely vanishes looks like a fault of the registry. So a critical one is a halted backend before it goes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from math import inf

@@ -1,7 +1,5 @@
 """Consul's blocking queries. They follow rules 2 to 6 of :mod:`pyminuteman.sources.consul.source`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b

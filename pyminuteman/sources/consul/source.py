@@ -14,8 +14,6 @@
 Needs httpx2, from the extra ``sources``.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace

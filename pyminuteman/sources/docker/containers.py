@@ -12,8 +12,6 @@ Sources: the Docker Engine API, 1.41 and its version history up to 1.56 (docs.do
 are ignored, as the API requires of clients.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Iterator, Mapping, Sequence

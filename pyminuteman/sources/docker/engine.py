@@ -1,7 +1,5 @@
 """The requests to a container engine, and what it has said of its version and its networks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Finds the addresses of the engine's host, at which its containers publish their ports."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 

@@ -11,8 +11,6 @@ An invalid label does not affect the others. An invalid VIP label falls back to 
 name; without one, no VIP that it may refer to is removed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

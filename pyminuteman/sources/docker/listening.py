@@ -5,8 +5,6 @@ container restarts. Probes stay on directly connected networks: by ``SO_DONTROUT
 effect, by a hop limit of 1 (ipv6(7)).
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace

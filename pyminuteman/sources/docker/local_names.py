@@ -4,8 +4,6 @@ On a user-defined network, Docker answers for each container's name and aliases 
 our search domain tries that domain first (resolv.conf(5), ``ndots``), and so gets the VIP of the same name instead.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Container, Iterator
 from http import HTTPStatus

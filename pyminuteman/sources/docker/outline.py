@@ -1,7 +1,5 @@
 """Reduces a list of containers to what changes only with an event. Pure."""
 
-from __future__ import annotations
-
 from pyminuteman.sources.lenient_json import rows, table, text
 
 

@@ -5,8 +5,6 @@ one, before it serves its API (moby, daemon/libnetwork); meanwhile the host refu
 those, because its LOCAL_IN hook runs after destination NAT (ip_vs_ops in net/netfilter/ipvs/ip_vs_core.c).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyminuteman.vips.model import VIP, Backend, VIPKey

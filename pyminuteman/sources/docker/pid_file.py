@@ -5,8 +5,6 @@ its pid file, by default next to the socket, before it listens, and removes it l
 file was seen, retries go ahead. Reloading our daemon retries at once, in case the file has moved.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

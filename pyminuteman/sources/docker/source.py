@@ -11,8 +11,6 @@
 Needs httpx2, from the extra ``sources``.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import AsyncIterator, Callable, Sequence

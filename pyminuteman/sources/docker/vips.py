@@ -13,8 +13,6 @@
    One that has never passed its check keeps weight 0, because it probably has a bad image.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address

@@ -8,8 +8,6 @@
 4. A source that needs one address gets the lowest, IPv4 first, and keeps it for as long as the name has it.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass

@@ -9,8 +9,6 @@
    :mod:`pyminuteman.sources.host_names.name_moves`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple

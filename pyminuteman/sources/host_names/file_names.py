@@ -1,7 +1,5 @@
 """Hands on the states of a file source, with the present addresses of the host names in them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Words the log's lines about host names whose addresses change, and limits them. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from math import inf

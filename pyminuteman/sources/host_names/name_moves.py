@@ -10,8 +10,6 @@ that wait.
 4. Addresses from before a restart are not kept, because they may be days old.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Final, NamedTuple

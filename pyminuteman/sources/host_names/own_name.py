@@ -5,8 +5,6 @@ which include Docker's bridge and the VIPs: see nss-myhostname(8). Other names a
 loopback addresses to block a name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 

@@ -7,8 +7,6 @@
 3. A file that cannot be read is replaced, because the next lookups bring its content back.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator, Mapping

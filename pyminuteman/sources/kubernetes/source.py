@@ -6,8 +6,6 @@ read keeps its last objects. The first change is published at once; changes that
 Needs httpx2, and PyYAML for a kubeconfig, both from the extra ``sources``.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, ExitStack
 from dataclasses import dataclass

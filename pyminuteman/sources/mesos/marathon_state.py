@@ -11,8 +11,6 @@ Marathon 1.5) or ``ipAddress.discovery.ports`` (IP per task, before 1.5). App la
 Source: Marathon's REST API (``/v2/apps``) and its documents "Ports" and "Networking", 0.13 to 1.9.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Minuteman withdrew a host's backends after 60 seconds without its agent; dcos-ne
 outlive their agent, but a host whose agent stays down is often failing too. So it is an option.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NoReturn

@@ -6,8 +6,6 @@ boundaries are then unknown.
 Source: "RecordIO response format" in Mesos's documentation of the scheduler HTTP API.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -10,8 +10,6 @@ A master's registry holds only agents. It learns their tasks and frameworks when
    and no backend on such a host. A partial first state is delayed for ``tasks_seconds``, in which most agents return.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 from typing import Final

@@ -8,8 +8,6 @@
    that removal back. So the task is remembered, and counts as ended once Mesos says so or gives its port away.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum

@@ -4,8 +4,6 @@ Redirects are followed only to configured servers, or anyone who can answer for 
 anywhere. Other redirects are reported, since they suggest that the configuration lacks a server.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Final, Self

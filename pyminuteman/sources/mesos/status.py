@@ -1,7 +1,5 @@
 """Health and addresses in the status updates of a task. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf

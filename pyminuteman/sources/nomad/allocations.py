@@ -7,8 +7,6 @@
 4. Podman's driver registers an empty address for a container that has none. Such an instance is reached at its host's port too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple

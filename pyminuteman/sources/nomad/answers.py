@@ -5,8 +5,6 @@ Nomad may leave out a field that is empty or 0.
 Sources: developer.hashicorp.com/nomad/api-docs: services, allocations, jobs and events.
 """
 
-from __future__ import annotations
-
 import glob
 import re
 from collections.abc import Container, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The queries that the source sends to Nomad's HTTP API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Follows Nomad's stream of events, which says what has changed. Without it, the source is slower."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress

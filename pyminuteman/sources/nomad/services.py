@@ -11,8 +11,6 @@
 5. A namespace is the principal, and the framework ``NAMESPACE.nomad``. No namespace has a dot, so no job can spell another's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Checkers of cluster properties, one per module. They compare the nodes with a simulation's ground truth."""
 
-from __future__ import annotations
-
 from pyminuteman.testing.checkers.agreement import MembersAgree as MembersAgree
 from pyminuteman.testing.checkers.checker import Checker as Checker
 from pyminuteman.testing.checkers.connectivity import GraphConnected as GraphConnected

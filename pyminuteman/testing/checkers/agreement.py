@@ -3,8 +3,6 @@
 An isolated node need not mark the others down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyminuteman.addresses import NodeId

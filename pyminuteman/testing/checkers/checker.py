@@ -1,7 +1,5 @@
 """The base class of checkers, which observe notifications and report when the cluster is quiet and at the end."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from pyminuteman.addresses import NodeId

@@ -1,7 +1,5 @@
 """Once quiet, the graph of links is connected within each network partition."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyminuteman.testing.checkers.checker import Checker

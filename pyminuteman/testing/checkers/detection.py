@@ -4,8 +4,6 @@ A death is checked only if there was no other fault from two seconds before it u
 count as one). If a victim had new links, the bounds for new links apply. Overlapping faults are judged only by the final state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 

@@ -5,8 +5,6 @@ cut, or the survivors' graph split. A pause explains "down" only if it reaches `
 neighbour.
 """
 
-from __future__ import annotations
-
 from pyminuteman.membership.effects import MemberDown, MemberSuspect, Notification
 from pyminuteman.testing.checkers.checker import Checker
 from pyminuteman.testing.simulation.process import Process

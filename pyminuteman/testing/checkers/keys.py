@@ -1,7 +1,5 @@
 """Key rotation loses nothing: every node can open what it receives, and knows which keys the others hold."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyminuteman.testing.checkers.checker import Checker

@@ -4,8 +4,6 @@ A node is reachable if it had joined before the packet was sent and has run sinc
 network was cut while packets are kept, or its origin stopped or was paused before it could spread.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Checked only if there was no other fault since the last convergence and the surv
 holds for any length of pause, even if the node was marked down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 from math import inf

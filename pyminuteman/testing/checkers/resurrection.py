@@ -4,8 +4,6 @@ Only suspicions raised after the death count. A node marked down because of a pa
 long as its death can go unnoticed on the other side.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from pyminuteman.membership.effects import MemberDown, MemberLeft, MemberSuspect, MemberUp, Notification

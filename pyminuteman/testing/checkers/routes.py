@@ -1,7 +1,5 @@
 """Once quiet, every node has a route to every other, each step of which is a link that both ends have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Once quiet, links are symmetric: two nodes are in each other's active view, or neither is."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyminuteman.testing.checkers.checker import Checker

@@ -1,7 +1,5 @@
 """Views stay within their bounds, contain neither duplicates nor the node itself, and never overlap."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyminuteman.membership.effects import Notification, ViewChanged

@@ -10,8 +10,6 @@
 The same seed and arguments are the same run, in every process. See ``docs/internals/simulation.md``.
 """
 
-from __future__ import annotations
-
 from pyminuteman.testing.simulation.bounds import Bounds as Bounds
 from pyminuteman.testing.simulation.faults import CLEAN as CLEAN
 from pyminuteman.testing.simulation.faults import Faults as Faults

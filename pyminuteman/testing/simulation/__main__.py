@@ -1,7 +1,5 @@
 """``python -m pyminuteman.testing.simulation --seeds 0-499``: run scenarios, print the stories of those that fail."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

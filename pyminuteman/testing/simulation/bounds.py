@@ -13,8 +13,6 @@ timer may fire:
   ``down_after_seconds`` later, unless its refutation arrives first.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 Pure. Nodes must not compare their clocks; the offsets differ in every run, to expose a core that does.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -12,8 +12,6 @@ clock, on hash order or on unseeded randomness, so the seed determines the run.
 4. Datagrams go to whoever has the address when they arrive, streams to the process that they were opened to.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable, Iterable, Sequence

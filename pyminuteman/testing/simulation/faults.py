@@ -4,8 +4,6 @@ Pure. Loss, delay and the rest are drawn per datagram; cuts are a set of directe
 is lost or reordered, loss only delays, and a cut in either direction ends them.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterable

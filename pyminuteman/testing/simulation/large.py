@@ -4,8 +4,6 @@ The cluster starts warm (:mod:`pyminuteman.testing.simulation.warm_start`), or c
 hour.
 """
 
-from __future__ import annotations
-
 import gc
 import resource
 import time

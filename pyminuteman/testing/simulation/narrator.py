@@ -1,7 +1,5 @@
 """Logs the nodes' notifications to the story: changes of links and of members."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import NodeId
 from pyminuteman.membership.effects import (
     Conflict,

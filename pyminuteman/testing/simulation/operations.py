@@ -1,7 +1,5 @@
 """The timed operations of a scenario, as printable data."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TypeAlias
 

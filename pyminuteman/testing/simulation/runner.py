@@ -1,7 +1,5 @@
 """Runs scenarios under all checkers, and reports how to replay failures."""
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable, Iterable, Iterator

@@ -3,8 +3,6 @@
 The seed modulo the number of families picks the family, so consecutive seeds cover them all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import count

@@ -3,8 +3,6 @@
 Streams are sealed under keys of their own, as the driver's are, but in one frame and without the hello.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from hashlib import blake2b

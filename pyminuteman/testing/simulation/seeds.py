@@ -1,7 +1,5 @@
 """Seeded random streams, one per use, so that adding a use does not change the others."""
 
-from __future__ import annotations
-
 from random import Random
 
 

@@ -10,8 +10,6 @@ Only this module reaches into the core's private state. It changes where data is
 """
 # ruff: noqa: SLF001
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from copy import copy
 

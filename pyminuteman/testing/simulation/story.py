@@ -4,8 +4,6 @@ A line is ``seconds  who  what``, such as ``12.345 n07  suspects n03``. Who is a
 does what the scenario says. A host that came back without its disk is a new node, and has a prime: ``n07'``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from hashlib import blake2b
 from typing import TextIO

@@ -5,8 +5,6 @@ receives ordinary messages: neighbour requests along a random graph that fills a
 that the simulation runs normally.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

@@ -5,8 +5,6 @@
 highest protocol version that both ends know, or its own lowest while the receiver's is unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, cast
 

@@ -3,8 +3,6 @@
 How time passes and how messages travel is in :mod:`pyminuteman.testing.simulation.engine`.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Iterable, Sequence

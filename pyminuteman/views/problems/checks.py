@@ -1,7 +1,5 @@
 """Health checks that have stopped because this node no longer has their description, or gets no results. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from pyminuteman._util.strings import abbreviate

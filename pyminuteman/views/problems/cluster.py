@@ -1,7 +1,5 @@
 """Problems of the cluster, as this node sees it: isolation, dead members, clones and clocks. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Problems of VIPs: refused claims, and backends that do not work. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from math import inf

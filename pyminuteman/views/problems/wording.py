@@ -1,7 +1,5 @@
 """What the finders of problems share. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from typing import Final, TypeAlias

@@ -10,8 +10,6 @@ connections towards backends that look better. So it never closes a VIP, never s
 usable backend.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ A source lists them as backups beside the name's present addresses: see :mod:`py
 file can say that, because all addresses of one name and port share their settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 
 from pyminuteman.vips.model import Backend, BackendKey

@@ -5,8 +5,6 @@ addresses to different containers. So code that looks for a backend in this host
 ``Backend.local`` itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from pyminuteman.ipvs.destination import ForwardingMethod

@@ -4,8 +4,6 @@ A source lists such a backend as a halted backup with a weight. If a VIP has not
 healthy last: one that failed while the others passed is broken, whereas the check may be wrong about the last ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from math import inf
 from typing import Final

@@ -1,7 +1,5 @@
 """The one record of a backend in trouble behind one VIP: how bad it is, who has found that, and in which words. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, IntEnum, auto
 from typing import Final, NamedTuple, TypeAlias

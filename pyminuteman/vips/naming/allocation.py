@@ -8,8 +8,6 @@ slot, then the lesser name; a displaced name tries the next slot. This gives the
 history-independent hashing with linear probing (Blelloch and Golovin, FOCS 2007).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, collapse_addresses, ip_network, summarize_address_range

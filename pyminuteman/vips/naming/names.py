@@ -3,8 +3,6 @@
 Pure. The rules are those of Mesos frameworks and dcos-net, so that a migrating cluster keeps its names and addresses.
 """
 
-from __future__ import annotations
-
 import re
 from hashlib import sha1
 from typing import Final

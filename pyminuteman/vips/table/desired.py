@@ -7,8 +7,6 @@
 3. No claim makes it raise: anything that the kernel cannot hold is left out, with a reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, KeysView, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """The desired state: a snapshot of the IPVS services that this host should have. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from dataclasses import dataclass, field, replace
 from itertools import chain

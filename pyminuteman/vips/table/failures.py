@@ -4,8 +4,6 @@ A backend *fails* if it should take connections and does not work. That includes
 no other. A backend that is drained, stands by or waits for its first check neither fails nor works.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from enum import StrEnum
 from typing import Final

@@ -3,8 +3,6 @@
 :mod:`pyminuteman.controller.kernel.held_back` decides what is held back. For that it needs the VIP as its sources list it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The backends of a table's VIPs, by the address of their host. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, KeysView, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 

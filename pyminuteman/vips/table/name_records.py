@@ -1,7 +1,5 @@
 """Follows the named VIPs of the desired table, and keeps their DNS records. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 

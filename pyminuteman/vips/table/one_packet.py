@@ -4,8 +4,6 @@ With that flag, IPVS keeps no connection for a datagram, but all datagrams of a 
 The scheduler stays as it is, because the kernel refuses datagrams while it changes one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import NamedTuple

@@ -9,8 +9,6 @@ A VIP with the flag ``ops`` uses ``wrr`` too, in place of a scheduler that count
 datagram as soon as it has sent it, so all counts stay 0, and the same backend would win every time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from math import inf

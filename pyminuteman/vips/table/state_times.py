@@ -3,8 +3,6 @@
 A VIP has one time for all its backends, plus one per backend that has changed since, so a quiet VIP costs one entry.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Doubt only steers connections, whatever the VIP's settings are. Proof takes a backend out."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The reason that the record of a backend in trouble carries."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The open connections to a host without a daemon are cut when it is dead, and never while it shows a sign of life."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What must not grow with the number of failing backends or of nodes, and what a full store keeps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

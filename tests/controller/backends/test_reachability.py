@@ -1,7 +1,5 @@
 """Which hosts are heard, and which nobody can tell of."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_members

@@ -1,7 +1,5 @@
 """How evidence against a host or a backend is graded, row by row."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 import pytest

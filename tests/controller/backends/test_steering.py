@@ -1,7 +1,5 @@
 """The step from sources and results to weights, as a host without a cluster takes it: new backends, and restarts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

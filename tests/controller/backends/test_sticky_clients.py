@@ -1,7 +1,5 @@
 """With persistence, hashing or ``fo``, clients move on proof or after three seconds of unbroken silence."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

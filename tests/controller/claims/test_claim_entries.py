@@ -1,7 +1,5 @@
 """Claims as entries of the store, and back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgpack

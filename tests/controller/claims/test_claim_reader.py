@@ -1,7 +1,5 @@
 """What a node hears of claims, from the stores of two nodes."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """An edit of a VIP file that the policy refuses leaves in place what worked."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 

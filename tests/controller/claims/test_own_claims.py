@@ -1,7 +1,5 @@
 """What a node has to say of all its sources."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from random import Random

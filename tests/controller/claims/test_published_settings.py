@@ -1,7 +1,5 @@
 """Other nodes read a claim as it was written, and notice when a later release has added to it."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

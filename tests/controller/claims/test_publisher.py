@@ -1,7 +1,5 @@
 """What a node says, in a store that does not take all of it."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What an edit on a live node does to an absent node's definition of the same VIP."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Every field of a backend and every setting of a VIP reaches other nodes, unless it is listed here as local."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """What a node says of what its sources want."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a node keeps of a source that crashes, fails or is replaced by a reload."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

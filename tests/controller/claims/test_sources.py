@@ -1,7 +1,5 @@
 """When a source that fails is told of, is stale, and is withdrawn."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """The work that dead hosts cause. It is counted in function calls, which do not depend on the machine as a time would."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count, islice
 

@@ -1,7 +1,5 @@
 """A node that cannot read a registry yields to the nodes that can."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

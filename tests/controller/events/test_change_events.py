@@ -3,8 +3,6 @@
 A kernel that hangs silences nobody.
 """
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked

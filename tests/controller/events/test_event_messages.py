@@ -1,7 +1,5 @@
 """What is told of what the membership notices."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A mass failure does not flood the log."""
 
-from __future__ import annotations
-
 from logging import DEBUG, WARNING
 from math import inf
 

@@ -1,7 +1,5 @@
 """What is told of operators' marks, and what is old."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.events.messages import override_events
 from pyminuteman.controller.operators.overrides import Override, Overrides

@@ -1,7 +1,5 @@
 """The texts and the data of events about VIPs and their backends."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.controller.events.vip_messages import BackendChange, VIPReports

@@ -3,8 +3,6 @@
 The simulated driver fails any of them in which ``due`` makes it spin.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.controller.floating.election import Election, Move

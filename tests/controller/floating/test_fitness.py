@@ -1,7 +1,5 @@
 """When a holder hands its addresses to another node, and what the desired state says of their services."""
 
-from __future__ import annotations
-
 from itertools import pairwise, product
 
 import pytest

@@ -1,7 +1,5 @@
 """Properties of the election in random histories of a simulated LAN."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.worlds import lan_faults as faults

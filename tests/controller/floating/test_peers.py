@@ -1,7 +1,5 @@
 """The entries by which nodes tell each other about a floating address."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgpack

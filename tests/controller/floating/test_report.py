@@ -1,7 +1,5 @@
 """Who is shown as the holder of a floating address, and which problems are reported."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

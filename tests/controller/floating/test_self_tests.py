@@ -1,7 +1,5 @@
 """What a node concludes about a routed service from its connections to the backends."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -3,8 +3,6 @@
 The packet filter is a double here. What the rules do to real packets is tested in ``kernel/test_second_chance.py``.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What the kernel keeps although it is not desired."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

@@ -1,7 +1,5 @@
 """A backend whose removal is held back is treated like any other, and its health does not end the hold."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The host follows the table beside it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager

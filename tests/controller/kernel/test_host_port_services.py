@@ -1,7 +1,5 @@
 """A host port is one more service of its VIP, and is ours until it is gone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

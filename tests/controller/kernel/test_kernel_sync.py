@@ -1,7 +1,5 @@
 """A look at what has changed comes to the same as a look at all there is, whatever happens."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from random import Random

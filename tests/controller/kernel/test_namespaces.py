@@ -1,7 +1,5 @@
 """Namespaces of a directory, each with a double of its kernel: real namespaces, for what is told apart is their inodes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Services at the host's own ports, on a double of the kernel."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """One table, kept: on a double of the kernel, with a host that writes down when it is called."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """How a reconciler stands, and what is told of it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyminuteman.controller.kernel.held_back import Losses

@@ -1,7 +1,5 @@
 """When resets are sent, and which of their failures are reported."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The keeper of the packet filter's rules, on real nftables and iptables-legacy in a namespace of its own."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Which services of the kernel a reconciler may change, across races, restarts and a damaged ledger."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """When conntrack is searched for stranded flows, and which of them are deleted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """When a reconciler writes to the kernel: retries, audits, drains, held-back losses and the exit."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from errno import EINVAL
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """A trial's threshold counts from the connections that the destination has in each table."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from pyminuteman.controller.kernel.trials import Trials

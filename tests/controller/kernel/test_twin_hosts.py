@@ -1,7 +1,5 @@
 """Two hosts whose containers have the same address on their bridges. This host is 10.0.0.1."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Neighbours find out whether their wall clocks differ."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Two hosts with one identity are told from a single restore or move."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.members.clones import Clone, Clones
 from pyminuteman.membership import Conflict, MemberUp, MemberUpdated, Record

@@ -1,7 +1,5 @@
 """When a node is held to be alone, and what it says then."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A drain or a weight of a container follows that container, and applies to another only at a fixed port."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import replace
 

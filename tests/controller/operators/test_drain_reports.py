@@ -1,7 +1,5 @@
 """How far drains are, by the reports of nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Drains tell the truth while daemons and hosts are away. Each test has both sides of one rule."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

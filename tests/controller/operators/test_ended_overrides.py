@@ -1,7 +1,5 @@
 """An override that has ended stays ended, however long a host was away."""
 
-from __future__ import annotations
-
 import time
 
 import trio

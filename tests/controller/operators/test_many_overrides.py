@@ -1,7 +1,5 @@
 """Drains and weights that were undone take neither the room nor the time of later ones."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

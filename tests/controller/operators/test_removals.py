@@ -1,7 +1,5 @@
 """A removal is decided once: by the operator who orders it, or by one confirmation."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Which refusals are dropped, and which reach their clients."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 

@@ -1,7 +1,5 @@
 """Which conntrack entries are deleted after a change."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import IPV4
 from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.controller.second_chance.stale_flows import FlowChanges

@@ -1,7 +1,5 @@
 """What does not count, gathered from those who noticed."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
 from pyminuteman.controller.operators.overrides import read_overrides

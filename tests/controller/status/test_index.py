@@ -1,7 +1,5 @@
 """The index of the snapshots is right for whichever of them it is asked about."""
 
-from __future__ import annotations
-
 from pyminuteman import VIP, Backend
 from pyminuteman.controller.status import index
 from pyminuteman.vips.model import BackendKey, VIPName

@@ -1,7 +1,5 @@
 """A look at a node whose parts are real: membership, store, monitor; only what reconciles is a double."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A real kernel's full tables void checks. The limits are global, so this test has a guest kernel to itself."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """A fault of this host voids the failures that it can explain, and no others."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

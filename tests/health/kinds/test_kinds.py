@@ -1,7 +1,5 @@
 """Each kind of check, as a VIP describes it, against a real server."""
 
-from __future__ import annotations
-
 import socket
 import tomllib
 from contextlib import asynccontextmanager, suppress

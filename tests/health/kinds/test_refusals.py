@@ -1,7 +1,5 @@
 """A UDP check sends only its message, and fails when the host's clients get the ICMP errors in its place."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress

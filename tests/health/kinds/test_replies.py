@@ -1,7 +1,5 @@
 """Which replies pass a check that sends a message. The servers answer at once, so these tests wait for nothing."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 

@@ -1,8 +1,6 @@
 """The checks that only connect, as the C thread makes them on real sockets."""
 
 # ruff: noqa: S311 - dice that a seed replays
-from __future__ import annotations
-
 import gc
 import os
 import resource

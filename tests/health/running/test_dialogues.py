@@ -1,8 +1,6 @@
 """HTTP checks, and TCP checks that send or expect a text, as the C thread makes them. Trio must come to the same results."""
 
 # ruff: noqa: S311 - dice that a seed replays
-from __future__ import annotations
-
 import socket
 import struct
 import time

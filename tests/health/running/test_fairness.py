@@ -1,7 +1,5 @@
 """Slow checks do not hold up quick ones, and an interim response is not the answer."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

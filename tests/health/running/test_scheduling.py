@@ -1,7 +1,5 @@
 """Hanging checks delay no others, connections need no task, and checks that stay behind are reported."""
 
-from __future__ import annotations
-
 import resource
 import socket
 from itertools import pairwise

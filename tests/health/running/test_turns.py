@@ -1,7 +1,5 @@
 """Who may start a check, when it is due, and when it counts as late."""
 
-from __future__ import annotations
-
 from itertools import islice, product
 from math import inf
 

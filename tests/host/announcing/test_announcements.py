@@ -1,7 +1,5 @@
 """VIP addresses on a device of a namespace, as addresses and as routes: a bridge here, for not every kernel has dummies."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

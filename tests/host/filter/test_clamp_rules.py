@@ -1,7 +1,5 @@
 """The iptables text of the MSS clamp and of services at others' addresses, without a kernel."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

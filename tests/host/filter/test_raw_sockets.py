@@ -1,7 +1,5 @@
 """Whether rules come to go through iptables-legacy, by the programs that a machine has."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

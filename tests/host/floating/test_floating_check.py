@@ -1,7 +1,5 @@
 """What doctor finds out about floating addresses, with real devices in a network namespace of the test's own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any

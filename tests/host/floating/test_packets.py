@@ -1,7 +1,5 @@
 """The packets of ARP and NDP, compared with layouts that are written out from their RFCs."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

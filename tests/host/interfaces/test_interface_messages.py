@@ -1,7 +1,5 @@
 """Messages about addresses and routes. A request has the layout of the kernel's answer, so each is read back."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Which of a host's addresses stand for that host alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.host.interfaces.messages import Address, address_request

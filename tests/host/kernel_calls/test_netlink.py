@@ -1,7 +1,5 @@
 """Requests to this machine's own kernel that only read, and so need no rights."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Running tools and entering namespaces: limits hold and nothing leaks."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

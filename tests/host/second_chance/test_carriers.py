@@ -1,7 +1,5 @@
 """The carriers of nudges, without the rule that queues them. tests/kernel/test_second_chance.py has them at work."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Which rule drops a packet, who owns it, and which line is advised, for rules in the shapes that firewall managers write."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Packing and comparing only what is new comes to the same as doing so for everything."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

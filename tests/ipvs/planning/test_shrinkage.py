@@ -1,7 +1,5 @@
 """What counts as a loss."""
 
-from __future__ import annotations
-
 from hypothesis import given
 
 from pyminuteman.ipvs import Destination, Scope, Service, ServiceKey, Snapshot

@@ -1,7 +1,5 @@
 """The order in which a host adds destinations."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Weight 0 under schedulers that hash: what the kernel is given, and in which order."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """``converge`` tells of the connections that it is about to cut, and reads the kernel's list only if there may be some."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import pytest

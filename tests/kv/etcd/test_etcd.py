@@ -1,7 +1,5 @@
 """The store in a real etcd: what goes wrong between the two, and what readers and writers see of it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path

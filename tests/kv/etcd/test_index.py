@@ -1,7 +1,5 @@
 """Where entries and values lie in an etcd, and what is known of them."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

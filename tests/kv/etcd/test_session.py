@@ -1,7 +1,5 @@
 """Contention for a shared value, and retries, on a mock clock and with etcd replaced by a model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from types import SimpleNamespace

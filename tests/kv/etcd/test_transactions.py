@@ -1,7 +1,5 @@
 """The parts of a node's writes: none too large, none lost."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

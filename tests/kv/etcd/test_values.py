@@ -1,7 +1,5 @@
 """Shared values as an etcd keeps them: what is written is read again, and each operation does what its kind has it do."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What stores say, as bytes: there and back, what is on the wire, and nothing but an error for what no store writes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """Shared values: the laws that make replicas agree, and what each kind promises when two write at one time."""
 
-from __future__ import annotations
-
 from functools import reduce
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """The log of one owner: what others have of it is always some state that its owner was in, and never goes back."""
 
-from __future__ import annotations
-
 import random
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Whose word counts, and until when."""
 
-from __future__ import annotations
-
 from pyminuteman.kv.gossip.owner_liveness import OwnerLiveness, Presence
 from tests.kv.support import EPOCH, node
 

@@ -1,7 +1,5 @@
 """Everybody's entries in one table: what is shown of each owner, the index by key, the hashes, and what the disk is told."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The store on disk: whole batches or nothing, whatever happens to the process; a later release's file is not touched."""
 
-from __future__ import annotations
-
 import cProfile
 import os
 import random

@@ -1,7 +1,5 @@
 """What the guide promises of reopening, readiness, limits and removals, with whole memberships."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
 

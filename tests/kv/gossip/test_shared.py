@@ -1,7 +1,5 @@
 """The table of shared values: joins, removal and its end, limits at the writer and at the reader, hashes, and encoding."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 from unittest.mock import patch

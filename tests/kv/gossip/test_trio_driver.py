@@ -3,8 +3,6 @@
 Only disks take time that does not jump.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Sets of dots and ranges of versions: the laws of joining, and the one form that stands for each set."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Messages to bytes and back: nothing is lost, nothing is too large, and nothing that no writer makes is read."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, get_args

@@ -1,7 +1,5 @@
 """Bulk over streams: what arrives, and what whoever has no key, no manners or no time costs us."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from functools import partial, wraps

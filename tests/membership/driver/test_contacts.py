@@ -1,7 +1,5 @@
 """Contacts that are DNS names."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Real processes whose interpreter stands still for two seconds, or for good, while the process lives."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

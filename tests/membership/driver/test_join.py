@@ -1,7 +1,5 @@
 """Contacts that a running member is given."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from random import Random
 

@@ -1,7 +1,5 @@
 """What a member has sent arrives although it stops at once, or else it says so."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

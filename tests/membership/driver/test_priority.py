@@ -1,7 +1,5 @@
 """Real-time priority: what is said about it, and that a flood cannot hold a core with it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

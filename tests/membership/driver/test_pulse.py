@@ -3,8 +3,6 @@
 The tests cover what it says, what it answers, when it wakes the loop, when it is silent.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """How long a node remembers the members that it has lost."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.driver.remembered import EXPIRED_MAX, Remembered
 from pyminuteman.membership.effects import MemberDown, MemberLeft, MemberSuspect, MemberUp

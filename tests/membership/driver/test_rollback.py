@@ -4,8 +4,6 @@ The snapshot in these tests is taken as the process starts. So a rollback is a s
 bytes, which gives it the same epoch, boot id and counters.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """What a node remembers, on disks that lie, fill up and break."""
 
-from __future__ import annotations
-
 import errno
 import json
 import logging

@@ -1,7 +1,5 @@
 """Streams: two ends that hold the key understand each other, however the bytes come; all else is refused without a word."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Queues for listeners: bounded, and the last state of every member is in them."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

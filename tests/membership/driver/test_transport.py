@@ -1,7 +1,5 @@
 """The contract of transports: one suite, on the network in memory and on real sockets of both families."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """What only real sockets have: addresses to choose and refuse, ports, families, the kernel's moods."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

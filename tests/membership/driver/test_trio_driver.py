@@ -1,7 +1,5 @@
 """The driver on a network in memory, in trio's jumping time: minutes of a cluster's life in a blink."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path

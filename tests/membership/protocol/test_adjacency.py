@@ -1,7 +1,5 @@
 """The table of records: the newest word of each owner, whoever brought it, and hashes that tell whether two tables agree."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import permutations

@@ -1,7 +1,5 @@
 """The census: what a newer record changes, who is reachable, and what we say of ourselves. Sections are the module's rules."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

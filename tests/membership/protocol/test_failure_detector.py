@@ -1,7 +1,5 @@
 """The failure detector: only silence on all paths is a failure, and our own trouble is nobody else's fault."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import sqrt
 

@@ -1,7 +1,5 @@
 """Gossip: news shares datagrams, goes to everybody but who brought it, and our own keeps a pace."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

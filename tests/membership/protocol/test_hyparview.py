@@ -1,7 +1,5 @@
 """HyParView: views that stay within their bounds, links that both ends agree on, and nobody left outside."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

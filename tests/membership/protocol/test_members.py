@@ -1,7 +1,5 @@
 """What a member is held to be: the rules at the top of the module, one section each."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.addresses import NodeId

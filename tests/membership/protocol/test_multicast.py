@@ -3,8 +3,6 @@
 Sections are the module's rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The node: what each part's step means to the others, who may speak, and a few nodes together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from math import inf

@@ -1,7 +1,5 @@
 """Probes for others: whoever asked gets the answer, if it is the target's."""
 
-from __future__ import annotations
-
 from pyminuteman.membership.effects import Send
 from pyminuteman.membership.messages import IndirectProbe, IndirectReply, Probe, ProbeReply
 from pyminuteman.membership.protocol.relays import Relays

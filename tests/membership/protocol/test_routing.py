@@ -1,7 +1,5 @@
 """Reach and routes: what is kept up to date edge by edge is what a search from scratch finds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any

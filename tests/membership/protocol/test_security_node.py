@@ -1,7 +1,5 @@
 """The threats that the core and the driver face: what a holder of the key, or a flood from anybody, may not bring about."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import fields, is_dataclass, replace
 from functools import partial, wraps

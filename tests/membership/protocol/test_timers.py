@@ -1,7 +1,5 @@
 """Timers: what is due comes out in order, each timer once, at the last time that it was set to."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 

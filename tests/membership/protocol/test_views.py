@@ -1,7 +1,5 @@
 """The two partial views: bounded by construction, one entry a node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

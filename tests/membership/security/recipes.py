@@ -1,7 +1,5 @@
 """The recipes of docs/internals/wire.md, written once more. They share no code with the product's cipher."""
 
-from __future__ import annotations
-
 import hmac
 from base64 import b64decode
 

@@ -1,7 +1,5 @@
 """A failure of libcrypto stops the start. Later it is a counted fault, and never a forgery."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import AbstractAsyncContextManager

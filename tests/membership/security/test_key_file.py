@@ -1,7 +1,5 @@
 """Key files: private, whole, and plain about what is wrong with them."""
 
-from __future__ import annotations
-
 import os
 import stat
 from concurrent.futures import ThreadPoolExecutor

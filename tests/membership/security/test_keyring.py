@@ -1,7 +1,5 @@
 """Keys, rings and replay windows: what is sealed opens once where it should, and nowhere else."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import os

@@ -1,7 +1,5 @@
 """The threats that the wire faces, each with the test that names it: numbers are rows of the list in docs/internals/wire.md."""
 
-from __future__ import annotations
-
 import ast
 import gc
 import tracemalloc

@@ -1,7 +1,5 @@
 """AES-SIV: the C code follows the RFC, and a ring that is restored from a snapshot gives nothing away."""
 
-from __future__ import annotations
-
 import sys
 from itertools import product
 from random import Random

@@ -1,7 +1,5 @@
 """What is made of a configuration."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import replace
 from functools import partial

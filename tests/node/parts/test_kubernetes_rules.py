@@ -1,7 +1,5 @@
 """What the configuration on the page of the source `kubernetes:` allows, and what is allowed without it."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

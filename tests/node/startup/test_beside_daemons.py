@@ -1,7 +1,5 @@
 """A program's node joins by a token, and answers the daemon's commands."""
 
-from __future__ import annotations
-
 import httpx2
 import pytest
 

@@ -1,7 +1,5 @@
 """Which of a token's floating addresses a program's node takes."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.membership import Key

@@ -1,7 +1,5 @@
 """A host that is its own only contact, as after ``minuteman init``, waits for other members only if there may be some."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """What backends on loopback answer when they are asked directly."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """The task that keeps the routes of host.export, with doubles of the control loop and the host."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Names in DNS, as the daemon publishes them."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Daemons learn from each other which sources operators write. Whole nodes on loopback, with doubles of the kernel."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

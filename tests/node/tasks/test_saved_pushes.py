@@ -1,7 +1,5 @@
 """A pushed document outlasts its daemon. Whole nodes, with doubles of the kernel."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 Whose services they are learns what there is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set as AbstractSet
 
 import trio

@@ -1,7 +1,5 @@
 """Files that the disk has refused are noticed and saved. ``tests/kernel/test_full_disk.py`` has a real disk."""
 
-from __future__ import annotations
-
 from math import inf
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A real Prometheus scrapes the API, in OpenMetrics and with a token."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -4,8 +4,6 @@ They are the demo's, which pauses after each change until the page has shown it.
 only a quiet machine keeps, so it is told to keep going here. `make demo` checks them.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -3,8 +3,6 @@
 Time limits are counted in ticks of the page's own timer, which a busy machine delays as it delays the page.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

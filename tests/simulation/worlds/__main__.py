@@ -1,7 +1,5 @@
 """``python -m tests.simulation.worlds WORLD SEEDS``: print what the checkers find, and the whole story of a single seed."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -1,7 +1,5 @@
 """Lets the simulated machines answer the product's checks and probes, in place of sockets and programs."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -4,8 +4,6 @@ Two to five machines run a daemon and servers; two more run only a server. Each 
 to react, and repairs it. :class:`~tests.simulation.worlds.checkers.balancing.Balance` checks the kernels throughout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final

@@ -5,8 +5,6 @@ the time, and the SYNs that they repeat make their hosts probe. :class:`~tests.s
 kernels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """Draws the VIPs of a calm day, with all the settings that could turn a doubt into harm."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Final, NamedTuple

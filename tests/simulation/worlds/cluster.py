@@ -1,7 +1,5 @@
 """Daemons on simulated machines, in one trio loop on a virtual clock. The seed determines everything that happens."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence

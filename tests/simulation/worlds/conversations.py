@@ -1,7 +1,5 @@
 """How clients and servers begin a connection, and what the kernel and the sampling rules see of it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial

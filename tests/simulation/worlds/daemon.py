@@ -1,7 +1,5 @@
 """One run of a daemon on a simulated machine. Its membership, store, checks, probes and control loop are the product's."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from contextvars import ContextVar

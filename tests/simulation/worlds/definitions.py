@@ -8,8 +8,6 @@ A definition goes when somebody removes it, and then stays gone:
 4. A host that takes over the VIP of a dead one uses only the backends that it lists itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ A :class:`Machine` is a kernel: it answers for its addresses whether or not a da
 gateway, clients and strangers are only that. A :class:`LanNode` also has a daemon, which drives the real ``Election``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Random histories of a LAN with floating addresses, and what must be true after them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

@@ -8,8 +8,6 @@
 On all days, at most half of the backends and of the weight is passed over, and no backup is used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Simulated machines and their servers, and what becomes of a connection between them."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from math import inf

@@ -4,8 +4,6 @@ They have the machines and clients of :mod:`~tests.simulation.worlds.calm_days`.
 returns what went wrong.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import wraps

@@ -9,8 +9,6 @@ Two things must happen soon after the nodes hear each other again:
 2. If nothing has failed over, a primary whose host was cut off is used again, without waiting for the check's interval.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from itertools import product

@@ -1,7 +1,5 @@
 """One host with one VIP on a virtual clock: a model of IPVS and of the sampling rules, and the daemon's real decisions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from heapq import heappop, heappush

@@ -1,7 +1,5 @@
 """Lets all tasks of one daemon stand still, as SIGSTOP does, while the other tasks of the same trio loop go on."""
 
-from __future__ import annotations
-
 import types
 from collections.abc import Coroutine, Generator
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The store's properties: replicas that can communicate converge, and what was removed never comes back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyminuteman.addresses import NodeId

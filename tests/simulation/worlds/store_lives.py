@@ -4,8 +4,6 @@ Each act begins when all replicas equal the model, and they must come to equal i
 must have the model's data, and a removed value must not appear on a replica that was without it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from random import Random

@@ -4,8 +4,6 @@ Each core combines membership and a replica as the driver does, with both codecs
 current, outdated or lost, independently of the node's identity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -3,8 +3,6 @@
 Documents are mistyped, a Marathon changes its leader, a Consul hides things from its token. The production code parses them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from random import Random

@@ -1,7 +1,5 @@
 """One property each; none of them can be silent about what it is for, as tests/soak/test_checkers.py shows."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """The API of a node that is not disturbed answers, and soon."""
 
-from __future__ import annotations
-
 from tests.soak.checkers import Finding
 
 

@@ -5,8 +5,6 @@
 3. Its repair is due as soon as the daemon runs. No socket may stay unanswered beyond a deadline from then on.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Within a deadline after the last disturbance, every undisturbed node's kernel is as it should be."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from tests.soak.checkers import Finding

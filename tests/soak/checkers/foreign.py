@@ -1,7 +1,5 @@
 """What somebody else has made in a kernel stands as it was made, at every moment."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from tests.soak.checkers import Finding

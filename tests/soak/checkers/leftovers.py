@@ -1,7 +1,5 @@
 """In the end there is nothing that was not there in the beginning."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from tests.soak.checkers import Finding

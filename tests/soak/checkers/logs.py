@@ -1,7 +1,5 @@
 """No line of any log tells of a fault, and what is told of things that fail has its cause in what was done to the node."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable

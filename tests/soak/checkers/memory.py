@@ -5,8 +5,6 @@ events a minute and a node, as they come here, that takes half an hour. So a you
 old one to not growing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from statistics import fmean

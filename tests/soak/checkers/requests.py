@@ -1,7 +1,5 @@
 """No request of the steady client fails, but to a node that became unreachable, and within the time it takes to notice that."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.soak.checkers import Finding

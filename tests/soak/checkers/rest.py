@@ -1,7 +1,5 @@
 """When nothing changes, nothing is written: not to the kernel, nor to the ledger."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What a node keeps on disk stays small, however long it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

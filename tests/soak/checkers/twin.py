@@ -3,8 +3,6 @@
 Each difference that is allowed has its reason here. The lines are those of hosts/state.py.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Asks the edited VIPs on every way that must work."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import ExitStack, closing

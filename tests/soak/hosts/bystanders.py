@@ -3,8 +3,6 @@
 Each way has a socket that is kept, and now and then a new one that ends with its first answer.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 tests/test_soak_coverage.py fails if the product has a key that is in none of these tables.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.soak.hosts.layout import FLOATING

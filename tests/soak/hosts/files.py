@@ -1,7 +1,5 @@
 """The text of a host's configuration and of its VIP file. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

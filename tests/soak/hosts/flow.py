@@ -1,7 +1,5 @@
 """One socket of a client, which never blocks. It numbers its requests, so that it notices a lost datagram."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -10,8 +10,6 @@ The direct server also has the VIPs' addresses and routes to one host's containe
 The outsider is a client without a daemon. It is also everybody's gateway, and forwards nothing.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 

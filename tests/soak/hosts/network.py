@@ -1,7 +1,5 @@
 """Builds the network that layout.py draws, and opens sockets and runs programs in it."""
 
-from __future__ import annotations
-
 import socket
 from itertools import product
 from pathlib import Path

@@ -4,8 +4,6 @@ A round plays every scenario once, in a shuffled order, with edits of VIPs in be
 running. Settings and VIPs carry over to the next round, so the hosts' history grows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace

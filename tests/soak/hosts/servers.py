@@ -1,7 +1,5 @@
 """The backends of a site, in one thread. They repeat each line, and add the address and port at which it arrived."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Does to the hosts what the schedule says. A twin is a second site, made from the same world."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import time

@@ -1,7 +1,5 @@
 """Runs the hosts' schedule. Each round ends with a comparison with fresh twins, and the last one with the uninstall."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Reads a host's state as a set of lines, without the counters and indexes that differ between equal hosts."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.soak.checkers.bystanders import REPAIR_SECONDS, STALL_SECONDS, BystandersServed
 from tests.soak.checkers.twin import nothing_installed, unlike_twin
 

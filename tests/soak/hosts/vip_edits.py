@@ -1,7 +1,5 @@
 """Draws edits of VIPs that the documentation allows. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """VIPs of a Consul, spoken to over HTTP: a stand-in with the oddities of the original (there is none to be had for tests)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A Consul whose token may not see everything: what is hidden is not known, and is never taken for gone."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

@@ -1,7 +1,5 @@
 """How the Consul source follows an agent over minutes, with its default times."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 Some tests ask for what only a double can do.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import subprocess

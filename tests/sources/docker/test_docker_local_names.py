@@ -1,7 +1,5 @@
 """Containers whose name a VIP takes."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

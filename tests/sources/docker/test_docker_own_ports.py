@@ -1,7 +1,5 @@
 """Which of the host's own ports lead to which containers."""
 
-from __future__ import annotations
-
 from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 

@@ -1,7 +1,5 @@
 """When to try an engine again whose answers have ended."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

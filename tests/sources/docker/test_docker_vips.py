@@ -1,7 +1,5 @@
 """What the engine's JSON and the labels of containers come to."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """How the Docker source follows an engine's events over minutes, with its default times."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

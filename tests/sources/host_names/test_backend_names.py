@@ -1,7 +1,5 @@
 """Which backends the host names of a file give, and what stays while a name has no address."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Which address a host name of a backend or an agent gets, and for how long."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

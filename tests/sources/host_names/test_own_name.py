@@ -1,7 +1,5 @@
 """A host's own name means the node's address, whatever its resolver makes of it."""
 
-from __future__ import annotations
-
 import json
 import socket
 

@@ -1,7 +1,5 @@
 """Which addresses of host names outlast a restart."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

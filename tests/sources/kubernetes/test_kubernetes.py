@@ -1,7 +1,5 @@
 """VIPs of Services: one suite, for a double of the API and for a real API server; and what only a double can be asked for."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Who we are to an API server: kubeconfigs, and the account of a pod. All servers are on loopback."""
 
-from __future__ import annotations
-
 import ssl
 from base64 import b64encode
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The API server's lists and watch events are parsed, and malformed ones are refused."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The VIPs follow changes of Services and EndpointSlices, in whatever order those arrive."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The VIPs and backends that a Service and its EndpointSlices stand for."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.controller.kernel.held_back import Losses, known_out

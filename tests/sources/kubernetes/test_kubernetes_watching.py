@@ -1,7 +1,5 @@
 """Listing and watching, against a server that answers as "Kubernetes API Concepts" describes, with the default times."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Options of the Marathon source: what cannot be is refused before anything runs, and nothing shows a secret."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

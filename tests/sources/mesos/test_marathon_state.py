@@ -1,7 +1,5 @@
 """What Marathon says of its apps: ports of every kind of network, of old and new versions; health; and what is wrong."""
 
-from __future__ import annotations
-
 import copy
 from datetime import UTC, datetime
 from typing import Any

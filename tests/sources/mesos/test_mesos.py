@@ -1,7 +1,5 @@
 """Mesos as a source, over real HTTP: what is published, what is not, and what the status says meanwhile."""
 
-from __future__ import annotations
-
 import copy
 import json
 from itertools import pairwise

@@ -3,8 +3,6 @@
 Each test reads in all modes at once, so that it waits for Mesos only once.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the predecessors' own recordings come to: the tasks and VIPs that their tests assert, and what differs and why."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

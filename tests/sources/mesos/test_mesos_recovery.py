@@ -1,7 +1,5 @@
 """What is published when tasks end, and while a new leader waits for its agents."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 from typing import Any

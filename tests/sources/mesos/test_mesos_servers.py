@@ -1,7 +1,5 @@
 """Servers of which one leads, names of hosts, and silence: the parts that both sources share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

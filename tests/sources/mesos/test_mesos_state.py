@@ -3,8 +3,6 @@
 What is no state raises, what is not known yet is parked, and events change what they are about.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Callable

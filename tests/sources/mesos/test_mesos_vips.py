@@ -1,7 +1,5 @@
 """From tasks to VIPs: one order, one owner, one family; and every claim that comes to nothing says why."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """RecordIO: however a stream is cut, the same records come out; and what is no RecordIO ends it with a reason."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

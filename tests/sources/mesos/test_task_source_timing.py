@@ -1,7 +1,5 @@
 """When the Mesos and Marathon sources read, wait and withdraw, with their default times."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The source follows a double and a real Nomad alike."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import ExitStack, contextmanager
 

@@ -1,7 +1,5 @@
 """Reads the API's answers about a status."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

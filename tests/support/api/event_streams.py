@@ -1,7 +1,5 @@
 """Opens the stream of events, and reads it event by event."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import trio

@@ -1,7 +1,5 @@
 """Claims whose backends have host names, and a status that has them."""
 
-from __future__ import annotations
-
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.policy import Judgement

@@ -1,7 +1,5 @@
 """A status of three hosts, and its summary."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Makes ``minuteman dump`` quick, and reads its archive."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs ``init`` and ``join`` as on a host of their own."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Runs ``minuteman vips`` on files in a directory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.waiting import PATIENCE_SECONDS

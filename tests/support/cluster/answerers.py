@@ -10,8 +10,6 @@ some 10,000 connections a second, so that a benchmark on one processor measures 
     {"listening": "n3", "sockets": 2}       {"closed": "n3", "answered": 17}
 """
 
-from __future__ import annotations
-
 import json
 import os
 import selectors

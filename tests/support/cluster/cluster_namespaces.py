@@ -13,8 +13,6 @@ Namespaces are named after the process that owns them, so that a later run can c
 Needs root and the `ip` and `bridge` commands of iproute2.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import os

@@ -12,8 +12,6 @@ source, which lists this node's tasks), `api.sock`, `log`, and the daemon's stat
 The directory must be on a file system that supports inotify (tmpfs does, a guest's view of its host's files does not).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import queue

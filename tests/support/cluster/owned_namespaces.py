@@ -4,8 +4,6 @@ A name is `minuteman-OWNER-START-COUNT-NODE`: the owner's process id, its start 
 later process with the same id), the number of the cluster, and the node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -6,8 +6,6 @@ SIGUSR2 stops it for two seconds, SIGWINCH for a minute: a C call holds the GIL,
 It writes a line to standard error when that begins.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

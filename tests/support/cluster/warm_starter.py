@@ -12,8 +12,6 @@ kills them all.
     {"clear": true}                     {"cleared": true}, when it has killed them all
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

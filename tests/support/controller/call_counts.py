@@ -1,7 +1,5 @@
 """Counts function calls, which measure work on any machine alike."""
 
-from __future__ import annotations
-
 import gc
 import sys
 

@@ -1,7 +1,5 @@
 """Acts on a cluster on a virtual clock, and waits for its kernels."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

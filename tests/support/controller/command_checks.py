@@ -1,7 +1,5 @@
 """A check that passes while a file exists."""
 
-from __future__ import annotations
-
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIPSettings
 from tests.support.tools import tool

@@ -1,7 +1,5 @@
 """Small desired states for a reconciler."""
 
-from __future__ import annotations
-
 from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.desired_state import DesiredStateBuilder

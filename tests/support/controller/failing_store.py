@@ -1,7 +1,5 @@
 """A cluster whose store's server can fail."""
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 

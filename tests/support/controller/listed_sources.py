@@ -1,7 +1,5 @@
 """Sources that list VIPs, and the checks that a node plans for them."""
 
-from __future__ import annotations
-
 from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.checks.targets import CheckTargets, ListedVIPs
 from pyminuteman.controller.claims.sources import SourceRunner, Sources

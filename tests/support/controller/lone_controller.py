@@ -1,7 +1,5 @@
 """One controller with a real replica for its store, and no event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import astuple
 

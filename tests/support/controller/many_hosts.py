@@ -1,7 +1,5 @@
 """A controller that knows many hosts, some of which die."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

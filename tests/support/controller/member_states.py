@@ -1,7 +1,5 @@
 """Members in given states, as the membership reports them."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.protocol.members import Member

@@ -1,7 +1,5 @@
 """Lets other nodes publish, die and lose their leases in the store of a lone controller."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

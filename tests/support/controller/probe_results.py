@@ -1,7 +1,5 @@
 """A failed check's result, and for how long a refusal keeps a backend out."""
 
-from __future__ import annotations
-
 from pyminuteman.health.monitor import Health
 from tests.support.controller.probing_host import REFUSED, Host
 

@@ -1,7 +1,5 @@
 """One host's decisions about backends, in a time that the test moves, on a network that the test describes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """Changes the sources of a virtual cluster, and confirms the removals that it holds back."""
 
-from __future__ import annotations
-
 import trio
 
 from pyminuteman.health.results import Result

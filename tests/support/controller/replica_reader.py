@@ -1,7 +1,5 @@
 """Lets a controller read a replica that no driver runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from pyminuteman.addresses import NodeId

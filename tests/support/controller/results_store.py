@@ -1,7 +1,5 @@
 """A store that holds only the results of checks."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.store import Entry
 

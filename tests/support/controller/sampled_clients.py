@@ -1,7 +1,5 @@
 """Clients whose sampled packets reach a node's decisions."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from pyminuteman.controller.backends.watchers.outliers import Outliers

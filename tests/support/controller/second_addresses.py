@@ -1,7 +1,5 @@
 """Two hosts that each have an address which the cluster does not use."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace

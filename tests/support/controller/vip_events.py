@@ -1,7 +1,5 @@
 """The events about VIPs, without a running node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from pyminuteman.controller.event_log import EventMessage

@@ -1,7 +1,5 @@
 """Takes sources and results to weights, as a host without a cluster does."""
 
-from __future__ import annotations
-
 from dataclasses import astuple
 
 from pyminuteman._util.pieces import at_once

@@ -1,7 +1,5 @@
 """The one wiring of a whole node on a network in memory. The simulations and the virtual cluster both run it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A DNS server that forwards other names, as a container's only one does."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A DNS server on real sockets."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

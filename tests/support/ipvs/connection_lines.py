@@ -1,7 +1,5 @@
 """Lines of the kernel's list of connections."""
 
-from __future__ import annotations
-
 from pyminuteman.ipvs import Destination, Service
 
 WEB = Service.tcp("11.0.0.1", 80)

@@ -1,7 +1,5 @@
 """Desired tables that the kernel would refuse."""
 
-from __future__ import annotations
-
 from pyminuteman.ipvs import Destination, InvalidDestinationError, InvalidServiceError, Service, ServiceKey
 
 WEB, SIX = Service.tcp("11.0.0.1", 80), Service.tcp("fd00::1", 80)

@@ -1,7 +1,5 @@
 """Compares our tables with those of ipvsadm, on any kernel."""
 
-from __future__ import annotations
-
 from pyminuteman.addresses import IPV6
 from pyminuteman.ipvs import (
     Destination,

@@ -1,7 +1,5 @@
 """Lets a blocking test use something that needs trio."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading

@@ -8,8 +8,6 @@ It copies these habits of Mesos:
 4. A new master first shows an empty cluster. Then it lists its agents as recovered, without tasks, until each is back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import AsyncIterator, Iterator

@@ -4,8 +4,6 @@ It follows Mesos's "Executor HTTP API". A task is a socket on its first port, wh
 Health checks are not run: the scheduler sends their results as messages. The tasks outlive a restart of their agent.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """A master and two agents of the real Mesos, each in a network namespace. ``tools/fetch_mesos.sh`` builds the program."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import platform

@@ -1,7 +1,5 @@
 """A scheduler for a real master, which follows Mesos's "Scheduler HTTP API"."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """The hosts and tasks of a test, for a real cluster and its double alike."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """A VIP with a quick check, and waits that run out of time."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

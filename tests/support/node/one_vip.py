@@ -1,7 +1,5 @@
 """A VIP with a few backends, and its rows in a node's kernel."""
 
-from __future__ import annotations
-
 from pyminuteman import VIP, Backend, open_node
 from tests.support.patience import PATIENT_NODE
 

@@ -1,7 +1,5 @@
 """Serves a node's API, and runs commands against it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

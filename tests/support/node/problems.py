@@ -1,7 +1,5 @@
 """Waits for a node to report a problem."""
 
-from __future__ import annotations
-
 import trio
 
 

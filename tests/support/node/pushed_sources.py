@@ -1,7 +1,5 @@
 """Daemons with a push source, and the VIPs that they accept or refuse."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

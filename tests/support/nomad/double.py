@@ -1,7 +1,5 @@
 """A double of Nomad's registry. ``sources/nomad/test_nomad.py`` holds it against the real one."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Real agents of Nomad, which ``tools/fetch_nomad.sh`` fetches. Run them only in network namespaces without a way out."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Runs the program of the guide on deploys from Python, under load."""
 
-from __future__ import annotations
-
 import re
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Carries out the guides for moving from keepalived and from dcos-net."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.conftest import ROOT

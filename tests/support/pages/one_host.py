@@ -1,7 +1,5 @@
 """Carries out what the pages have a reader type on a single host."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Carries out the tutorial and the pages for operators from their text."""
 
-from __future__ import annotations
-
 from tests.conftest import ROOT
 from tests.support.documents import Step, steps
 from tests.support.machines import Machines

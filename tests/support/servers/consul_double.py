@@ -13,8 +13,6 @@ It serves real HTTP on loopback. No real Consul is available to the tests, so it
   agent/rpcclient/health).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager

@@ -9,8 +9,6 @@ open it in the main thread.
 Needs root, Docker's engine and busybox.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

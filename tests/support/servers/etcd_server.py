@@ -4,8 +4,6 @@ Every wait has a deadline, and a timeout quotes etcd's log. The processes end wi
 launched them (``setpriv --pdeathsig``), so that a test run that is killed leaves none: launch them from the main thread.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The HTTP server of the test doubles: it records requests, and breaks responses where a test asks for it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 There is no controller and no node: tests write Services and EndpointSlices, as a controller would. RBAC is enforced.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

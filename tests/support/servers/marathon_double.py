@@ -3,8 +3,6 @@
 No real Marathon is available to the tests: the responses follow its documentation.
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import AsyncIterator

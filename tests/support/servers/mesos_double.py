@@ -4,8 +4,6 @@ The test supplies the responses, and chooses how they are sent: chunks cut anywh
 fall silent.
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import AsyncIterator, Sequence

@@ -3,8 +3,6 @@
 The cluster's LAN is their private network, which has one server. The client is behind the router.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

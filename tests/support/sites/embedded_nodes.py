@@ -1,7 +1,5 @@
 """Programs that embed a node, on hosts with a real kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

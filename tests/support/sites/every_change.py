@@ -7,8 +7,6 @@
 Each change has a *lane*: its own devices, networks, servers and ports of the VIPs' addresses. So one daemon serves all changes.
 """
 
-from __future__ import annotations
-
 import json
 import resource
 import signal

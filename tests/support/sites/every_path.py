@@ -10,8 +10,6 @@
 Each VIP has a port of its own and one backend, which answers with that port. So one path's fault cannot hide another's.
 """
 
-from __future__ import annotations
-
 import json
 import selectors
 import signal

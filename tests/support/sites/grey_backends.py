@@ -1,7 +1,5 @@
 """A site whose backends pass the default check and can still fail their clients."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import signal

@@ -1,7 +1,5 @@
 """Three daemons on a real kernel, each in a network namespace of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import socket

@@ -1,7 +1,5 @@
 """Joins two network namespaces, and serves in one of them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

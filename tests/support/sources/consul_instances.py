@@ -1,7 +1,5 @@
 """Instances as Consul describes them, and the state that they give."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyminuteman.sources.base import SourceState

@@ -1,7 +1,5 @@
 """Containers as Docker's engine describes them, and the state that they give."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

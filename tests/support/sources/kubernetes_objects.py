@@ -1,7 +1,5 @@
 """Turns Services and EndpointSlices into the state of a Kubernetes source, without a server."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

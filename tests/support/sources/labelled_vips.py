@@ -1,7 +1,5 @@
 """The state of a source whose VIP has given labels or tags."""
 
-from __future__ import annotations
-
 from tests.support.sources import consul_instances as consul
 from tests.support.sources import docker_containers as docker
 

@@ -1,7 +1,5 @@
 """Apps and tasks as Marathon describes them, and the VIPs that they give."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyminuteman.sources.mesos.marathon_state import MarathonState

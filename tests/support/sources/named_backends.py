@@ -1,7 +1,5 @@
 """The backends that a file's host names give."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

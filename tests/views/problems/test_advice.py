@@ -1,7 +1,5 @@
 """The advice for a refused address and for a VIP that fails open fits the cause."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.views.problems.vips import explain_refusal, failed_open

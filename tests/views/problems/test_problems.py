@@ -1,7 +1,5 @@
 """Problems of names, settings and dead nodes, and whose failed check is shown for a backend."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

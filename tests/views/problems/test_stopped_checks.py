@@ -1,7 +1,5 @@
 """The problem of health checks that a restart has stopped."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.controller.status.snapshot import RunnerStatus

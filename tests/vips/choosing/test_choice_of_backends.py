@@ -1,7 +1,5 @@
 """Which backends take connections: backups, near ones, none when all fail, and slow starts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 

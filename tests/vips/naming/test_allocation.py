@@ -1,7 +1,5 @@
 """Addresses of names: a function of the set of names, held against a search that has no history at all."""
 
-from __future__ import annotations
-
 import random
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """DNS names as dcos-net made them, and hashes as Erlang makes them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

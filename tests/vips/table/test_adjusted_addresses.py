@@ -1,7 +1,5 @@
 """Resolving skips the backends that the adjustments do not name. That must change no result."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from random import Random
 

@@ -1,7 +1,5 @@
 """How what this host has seen combines with gossip, and that every change of an input reaches the desired state."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

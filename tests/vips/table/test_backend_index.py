@@ -1,7 +1,5 @@
 """The index of backends, whose entries share their dicts, against a plain search."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -3,8 +3,6 @@
 After any history it is what a new table makes of what stands, and no more is looked at than what changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

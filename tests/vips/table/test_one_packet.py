@@ -1,7 +1,5 @@
 """The flag ``ops`` needs a scheduler that does not count connections, and is left out where it would lose datagrams."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman.cli.vips.views import remarks

@@ -1,7 +1,5 @@
 """A mapping that shares what did not change is, after any changes, the dictionary that it stands for."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Each backend has the time of its last change, and a VIP that stays as it is costs one entry."""
 
-from __future__ import annotations
-
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Reach

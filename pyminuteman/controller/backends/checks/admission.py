@@ -5,8 +5,6 @@
 2. A backend that takes no connections waits for as long as a node objects to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from pyminuteman.controller.backends import rule

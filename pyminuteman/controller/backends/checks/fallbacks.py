@@ -4,8 +4,6 @@ A check's port may be open only to the backend's host. So such a check counts on
 the store alone would take backends out.
 """
 
-from __future__ import annotations
-
 from pyminuteman.controller.backends.checks.running import CheckKey, Results
 from pyminuteman.health.checks import CommandCheck
 from pyminuteman.health.kinds.wrapped import unwrapped

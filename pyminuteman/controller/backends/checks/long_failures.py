@@ -12,8 +12,6 @@ A VIP fails open because its check may be wrong. A check that tells its backends
 6. Some marks have no effect (:mod:`~pyminuteman.controller.backends.checks.doubtful_marks`).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cache, partial

@@ -10,8 +10,6 @@ node whose own check has the backend out goes on checking, and objects until one
 A node that heard nobody at all while its check failed does not object, because it was itself the one that was away.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

@@ -10,8 +10,6 @@ Each node's entry ``boot/host`` has its epoch and a name of its host's boot.
 4. Only a backend that takes no connections begins to wait, and it is used all the same if its VIP has no better one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from hashlib import blake2b
 from math import inf

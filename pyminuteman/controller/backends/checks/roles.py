@@ -3,8 +3,6 @@
 That keeps a healthy primary with its replicas from being reported as a problem. Only :func:`is_primary` affects traffic.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

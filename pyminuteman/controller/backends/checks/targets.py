@@ -5,8 +5,6 @@ without a daemon. A backend has one default check: that of the first source whic
 one VIP (:mod:`pyminuteman.controller.backends.checks.verdicts`): the VIP's own, one of UDP or SCTP, or that of a later source.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ A VIP is decided again only when its claims or one of its results have changed, 
 disputed. All VIPs are when the nodes have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Mapping
 from math import inf
 

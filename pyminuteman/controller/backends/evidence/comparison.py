@@ -9,8 +9,6 @@
    good answer ends the streak.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from math import factorial, prod

@@ -3,8 +3,6 @@
 Only :mod:`~pyminuteman.controller.backends.probes.schedule` writes these records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf

@@ -4,8 +4,6 @@ The packet filter reports a sampled connection's SYN, the answer to it, and the 
 also reports if the client closes before that, because a backend that only follows the client has done nothing wrong.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from enum import Enum, auto

@@ -11,8 +11,6 @@ A failover needs no witness: behind a VIP that cuts or refuses, another backend 
 last did.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 

@@ -8,8 +8,6 @@ A backend with weight 0 counts as drained here. Its host must be silent like any
    If there is no other server to ask, nothing can tell an outage from a death, and it counts as a death.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import inf
 from typing import Final

@@ -3,8 +3,6 @@
 The work grows with the backends that are in trouble, not with those that are well. Times are seconds of a monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ A host without a daemon is probed only while clients have open connections to ba
 to be dead, so that those clients get a reset. Which backends take connections is decided by the probes of the backends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import replace
 from itertools import chain, starmap

@@ -7,8 +7,6 @@
    must first fail again while it hears one. Its gateway does not show that the others have lost the backend too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from math import inf

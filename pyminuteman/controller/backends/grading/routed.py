@@ -5,8 +5,6 @@ set up alike, so a sibling that answers tells the two apart. Backups are compare
 often set up differently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from math import inf
 

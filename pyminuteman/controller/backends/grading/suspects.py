@@ -4,8 +4,6 @@ These are the backends of UDP VIPs, and those whose clients belong to them. Afte
 a change of one VIP must not grade them all again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from pyminuteman.controller.backends.decision import HostDecision

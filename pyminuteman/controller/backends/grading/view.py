@@ -1,7 +1,5 @@
 """Which backends may be used according to one decision, and how to have them probed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Finds and asks the gateway that can show that this host's link towards a silent host works."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import dataclass
 

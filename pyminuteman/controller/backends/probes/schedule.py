@@ -18,8 +18,6 @@ A probe is the beginning of one TCP connection. Times are seconds of a monotonic
 8. Probes of a failing backend become rarer, unless clients wait for its return because their service has no other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import count

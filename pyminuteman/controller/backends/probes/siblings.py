@@ -1,7 +1,5 @@
 """Finds out by probes whether any of a VIP's backends answers. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from heapq import nsmallest
 from typing import Final

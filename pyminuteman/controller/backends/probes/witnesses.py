@@ -3,8 +3,6 @@
 They are the gateway and a few hosts of TCP backends. These probes say nothing against a backend.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator
 from functools import cache
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@
 4. A host whose cluster network starts late looks the same. So a drained one loses only an address that a VIP depends on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterator
 from typing import Final
 

@@ -9,8 +9,6 @@ Clients supply this evidence, so it is only ever a doubt, and it never leaves th
 4. A SYN that is overdue makes this host probe at once, unless the VIP's backends have been losing SYNs, as under overload.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from heapq import nlargest
 from math import inf

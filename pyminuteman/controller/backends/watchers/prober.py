@@ -1,7 +1,5 @@
 """Runs the probes that :class:`~pyminuteman.controller.backends.states.BackendStates` asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """Looks for any sign of life from a host without a daemon, before the open connections to it are cut."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

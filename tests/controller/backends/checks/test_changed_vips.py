@@ -1,7 +1,5 @@
 """A node works only on the VIPs that have changed, and still ends where a fresh node begins."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 from random import Random

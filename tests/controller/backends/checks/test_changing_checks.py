@@ -1,7 +1,5 @@
 """The checks of a node change in slices, and no decision sees half of the change."""
 
-from __future__ import annotations
-
 import trio
 
 from pyminuteman._util.time_slice import in_slices

@@ -1,7 +1,5 @@
 """Which backends are asked by this node, and how; after any history as if there had been none."""
 
-from __future__ import annotations
-
 from random import Random
 
 from pyminuteman._util.pieces import at_once

@@ -1,7 +1,5 @@
 """Which failures count when a host makes another host's check."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

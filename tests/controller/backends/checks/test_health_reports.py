@@ -1,7 +1,5 @@
 """What a node publishes of its checks, and whose word on a backend counts."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman._util.pieces import at_once

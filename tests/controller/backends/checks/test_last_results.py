@@ -1,7 +1,5 @@
 """The last result of a check while the node that made it is away: how long it stays, and who may repeat it."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman._util.pieces import at_once

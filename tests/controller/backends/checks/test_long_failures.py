@@ -1,7 +1,5 @@
 """A backend that has long failed its check while another passed is no last resort, on any host and after any restart."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import replace
 

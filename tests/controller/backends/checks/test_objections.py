@@ -1,7 +1,5 @@
 """When a node's objection to a backend stands, and when it gives way to another node's pass."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A large push must not hold the event loop while its checks are built."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from pyminuteman._util.pieces import at_once

@@ -1,7 +1,5 @@
 """How a node knows whether any node makes the default check of a TCP backend."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyminuteman._util.pieces import at_once

@@ -1,7 +1,5 @@
 """Checks that belong to one VIP: what travels through the store, whose verdict counts, and nodes at work."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A routed backend that has never answered is stopped, or listens on the VIP alone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The grades of backends on suspected hosts are kept between decisions. That must never change a decision."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

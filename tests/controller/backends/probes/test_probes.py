@@ -1,7 +1,5 @@
 """When backends and hosts are probed, and what their weights are meanwhile."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

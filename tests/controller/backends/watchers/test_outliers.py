@@ -1,7 +1,5 @@
 """Which backends are passed over for what this host's clients meet, and when they return."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 

@@ -8,8 +8,6 @@
 5. A destination that the sources no longer list loses its weight, even if a node cannot read them, or the loss is large.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from math import inf

@@ -7,8 +7,6 @@
 5. Under overload or delay, a VIP does not stay for long with fewer than half of the backends that it usually has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from math import inf

@@ -6,8 +6,6 @@
 4. If its own checks see a failover, it removes the old primary, so that its clients reconnect.
 """
 
-from __future__ import annotations
-
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.model import BackendKey
 from tests.simulation.worlds.cluster import Cluster
