@@ -8,7 +8,7 @@ import re
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
-from typing import Final, NamedTuple, Self, TypeAlias
+from typing import Final, NamedTuple, Self
 
 from pyminuteman._util.strings import parse_digits
 
@@ -19,8 +19,8 @@ WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound
 PORT_MAX: Final = 65535
 GOSSIP_PORT: Final = 61420
 
-Address: TypeAlias = str | IPv4Address | IPv6Address
-Network: TypeAlias = str | IPv4Network | IPv6Network | IPv4Address | IPv6Address
+type Address = str | IPv4Address | IPv6Address
+type Network = str | IPv4Network | IPv6Network | IPv4Address | IPv6Address
 """A network; a bare address is a single-address network."""
 
 _PACKED_ENDPOINT_SIZES: Final = (6, 18)
@@ -227,7 +227,7 @@ class HostPort(NamedTuple):
         return f"{self.host}:{self.port}"
 
 
-Contact: TypeAlias = Endpoint | HostPort
+type Contact = Endpoint | HostPort
 """A peer's address or DNS name, with its port."""
 
 

@@ -4,10 +4,8 @@ Run one with :func:`at_once` or, on an event loop, with :func:`pyminuteman._util
 """
 
 from collections.abc import Generator
-from typing import TypeAlias, TypeVar
 
-T = TypeVar("T")
-Pieces: TypeAlias = Generator[None, None, T]
+type Pieces[T] = Generator[None, None, T]
 
 
 def at_once[T](pieces: Pieces[T]) -> T:

@@ -17,7 +17,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.service import Protocol, Service, ServiceKey, key_of
@@ -152,7 +152,7 @@ class _Row:
         return Outcome(self.opened, self.failed, self.reset, undecided, latency)
 
 
-_Decided: TypeAlias = tuple[_Row | None, int]
+type _Decided = tuple[_Row | None, int]
 """A decided connection: its row, if it has one, and its last stage."""
 _UNCOUNTED: Final[tuple[_Decided, ...]] = tuple((None, stage) for stage in range(_ENDED + 1))
 

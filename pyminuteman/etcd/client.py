@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, Self, TypeAlias, TypeVar
+from typing import Final, Self
 
 import trio
 
@@ -64,8 +64,7 @@ from pyminuteman.extras import needs_extra
 with needs_extra("etcd"):
     from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
 
-T = TypeVar("T")
-Attempt: TypeAlias = Callable[[HttpClient, str, dict[str, str]], Awaitable[T]]
+type Attempt[T] = Callable[[HttpClient, str, dict[str, str]], Awaitable[T]]
 """One attempt at a request; takes the endpoint's client, its URL and the headers."""
 
 PAGE_KEYS: Final = 500

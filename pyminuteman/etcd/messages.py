@@ -12,7 +12,7 @@ import binascii
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeAlias, assert_never
+from typing import Final, assert_never
 
 from pyminuteman._util.strings import parse_digits
 from pyminuteman.etcd.errors import (
@@ -25,7 +25,7 @@ from pyminuteman.etcd.errors import (
     LeaseGone,
 )
 
-Json: TypeAlias = dict[str, object]
+type Json = dict[str, object]
 
 UNAUTHENTICATED: Final = 16
 """Status code of gRPC: a token is missing, or has expired."""
@@ -148,7 +148,7 @@ class Get:
     end: bytes = b""
 
 
-Operation: TypeAlias = Put | Delete | Get
+type Operation = Put | Delete | Get
 
 
 def prefix_end(prefix: bytes) -> bytes:

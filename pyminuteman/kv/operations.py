@@ -20,7 +20,7 @@ not come back. A disabled flag, an empty set and an empty map read as absent.
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from pyminuteman._util.arguments import check_kind
 from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError
@@ -28,9 +28,8 @@ from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError
 # The defaults keep a bare ``SharedKey`` valid.
 Value_co = TypeVar("Value_co", covariant=True, default="SharedValue")
 # It is invariant, because mypy would otherwise find no common type for two different operations in one call.
+# The variance of a class's own type parameters cannot be declared.
 ChangeT = TypeVar("ChangeT", default=Any)
-ValueT = TypeVar("ValueT", bound="SharedValue")
-OperationT = TypeVar("OperationT", bound="Operation")
 
 KEY_MAX_BYTES: Final = 255
 """Longest key or name, in UTF-8."""
@@ -176,7 +175,7 @@ class InMap:
 
     if TYPE_CHECKING:  # the operation must suit the field
 
-        def __init__(self, field: SharedKey[Any, OperationT], operation: OperationT) -> None: ...
+        def __init__[C: Operation](self, field: SharedKey[Any, C], operation: C) -> None: ...
 
     def __post_init__(self) -> None:
         check_shared_key(self.field)
@@ -186,7 +185,7 @@ class InMap:
         check_operation(self.field.kind, self.operation)
 
 
-Operation: TypeAlias = Assign | Add | Enable | Disable | AddElement | RemoveElement | Remove | InMap
+type Operation = Assign | Add | Enable | Disable | AddElement | RemoveElement | Remove | InMap
 """A change of a shared value."""
 
 _KNOWN: Final[dict[Kind, tuple[type, ...]]] = {

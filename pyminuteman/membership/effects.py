@@ -6,7 +6,6 @@ until :attr:`pyminuteman.membership.protocol.node.MembershipNode.next_wake` or u
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import TypeAlias
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import Endpoint, NodeId
@@ -158,7 +157,8 @@ class Delivered:
     route: tuple[NodeId, ...] | None = None
 
 
-Notification: TypeAlias = (
+# Programs pass it to isinstance, which refuses the alias of a `type` statement.
+Notification = (
     MemberUp
     | MemberSuspect
     | MemberUnheard
@@ -181,4 +181,4 @@ class Notify:
     notification: Notification
 
 
-Effect: TypeAlias = Send | Notify
+type Effect = Send | Notify

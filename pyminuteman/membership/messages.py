@@ -15,7 +15,7 @@ Pure. Sizes and ranges of incoming values are checked in :mod:`pyminuteman.membe
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.records import EncodedRecord, Version
@@ -249,7 +249,7 @@ class Unicast:
     payload: bytes
 
 
-Message: TypeAlias = (
+Message = (
     Join
     | JoinDenied
     | ForwardJoin

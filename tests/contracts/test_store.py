@@ -9,7 +9,7 @@ import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 import pytest
 import trio
@@ -50,7 +50,7 @@ class Nodes(Protocol):
         """Its node leaves: its entries go."""
 
 
-Engine: TypeAlias = Callable[[], AbstractAsyncContextManager[Nodes]]
+type Engine = Callable[[], AbstractAsyncContextManager[Nodes]]
 
 
 class GossipNodes:

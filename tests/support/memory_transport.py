@@ -14,7 +14,6 @@ import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeAlias
 
 import trio
 import trio.testing
@@ -27,7 +26,7 @@ _MTU_BYTES = 65507
 """The largest UDP payload over IPv4."""
 _WAITING_MAX = 4096
 _FIRST_FREE_PORT = 49152
-_StreamPair: TypeAlias = tuple[trio.abc.Stream, str]
+type _StreamPair = tuple[trio.abc.Stream, str]
 
 
 @dataclass(frozen=True, slots=True)

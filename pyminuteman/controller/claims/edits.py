@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from hashlib import blake2b
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from pyminuteman._util.pieces import Pieces
 from pyminuteman.vips.claims import Claim
@@ -28,7 +28,7 @@ PREFIX: Final = "edit/"
 _VIPS: Final = ""
 """The scope of a source's VIPs. That of a VIP's backends is its key."""
 
-_Stamps: TypeAlias = dict[str, int]
+type _Stamps = dict[str, int]
 """The number of an edit, by the name of a part."""
 
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from heapq import nsmallest
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -80,9 +80,9 @@ def given_on(by: str, host: str) -> str:
     return f"{by}{_ON}{host}" if host else by
 
 
-OverrideTarget: TypeAlias = NodeId | BackendTarget
+type OverrideTarget = NodeId | BackendTarget
 """A node with all its backends; or a backend, behind one VIP or (with None) behind all."""
-BackendsAt: TypeAlias = Callable[[BackendKey], Iterable[tuple[VIPKey, Backend]]]
+type BackendsAt = Callable[[BackendKey], Iterable[tuple[VIPKey, Backend]]]
 """Returns the backends at an address and port, each with its VIP."""
 
 

@@ -43,7 +43,7 @@ from pyminuteman.kv.etcd.index import StoreIndex, StoreKeys
 from pyminuteman.kv.etcd.session import EtcdSession
 from pyminuteman.kv.etcd.values import changed, decode_value, encode_value
 from pyminuteman.kv.lapses import Lapse, Lapses, Version
-from pyminuteman.kv.operations import OperationT, SharedKey, SharedValue, ValueT, check_key, check_operation, check_shared_key
+from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_key, check_operation, check_shared_key
 from pyminuteman.kv.store import Changes, Entry, StoreLimits, check_own_changes, check_own_key
 from pyminuteman.kv.watches import Watches
 
@@ -176,9 +176,9 @@ class EtcdStore:
     def entries(self, prefix: str = "") -> list[Entry]:
         return self._home.locked(lambda: self._index.entries(prefix))
 
-    def read(self, key: SharedKey[ValueT, Any]) -> ValueT | None:
+    def read[V: SharedValue](self, key: SharedKey[V, Any]) -> V | None:
         check_shared_key(key)
-        return cast("ValueT | None", self._home.locked(lambda: self._index.read(key)))
+        return cast("V | None", self._home.locked(lambda: self._index.read(key)))
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
         return self._home.locked(lambda: self._index.shared(prefix))
@@ -230,7 +230,7 @@ class EtcdStore:
         check_own_changes(changes, self._session.entries, self._index.entries_count, self._limits)
         await self._session.change_own(changes)
 
-    async def update(self, key: SharedKey[ValueT, OperationT], *operations: OperationT) -> ValueT | None:
+    async def update[V: SharedValue, C: Operation](self, key: SharedKey[V, C], *operations: C) -> V | None:
         check_shared_key(key)
         self._must_be_open()
         check_key(key.name)
@@ -260,7 +260,7 @@ class EtcdStore:
 
         if not await self._session.change_shared(raw, partial(self._mirror.contents.get, raw), make):
             raise StoreUnavailable(f"nothing was changed: every attempt to update {key} conflicted with another writer")
-        return cast("ValueT | None", after)
+        return cast("V | None", after)
 
     async def leave(self) -> None:
         """Delete this node's entries immediately, and close the store. If this is cancelled, you may call it again.

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 from pyminuteman._util.portal.proxies import Proxy, Stream, blocking, same
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.gossip.trio_driver import GossipStore
-from pyminuteman.kv.operations import OperationT, SharedKey, ValueT
+from pyminuteman.kv.operations import Operation, SharedKey, SharedValue
 from pyminuteman.kv.store import Changes, StoreLimits
 
 
@@ -30,8 +30,8 @@ class BlockingStore(Proxy, of=GossipStore):
 
     if TYPE_CHECKING:  # the helpers would lose what a key says of its value
 
-        def read(self, key: SharedKey[ValueT, Any]) -> ValueT | None: ...
-        def update(self, key: SharedKey[ValueT, OperationT], *operations: OperationT) -> ValueT | None: ...
+        def read[V: SharedValue](self, key: SharedKey[V, Any]) -> V | None: ...
+        def update[V: SharedValue, C: Operation](self, key: SharedKey[V, C], *operations: C) -> V | None: ...
 
     else:
         read = same(GossipStore.read)

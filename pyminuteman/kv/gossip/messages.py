@@ -5,7 +5,7 @@ the comparison with one neighbour (:mod:`pyminuteman.kv.gossip.replication`).
 """
 
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.gossip.crdt import State
@@ -155,4 +155,4 @@ class Want:
     """Hashes of shared keys."""
 
 
-Message: TypeAlias = LogPart | States | Summary | Same | Buckets | Rows | Want
+type Message = LogPart | States | Summary | Same | Buckets | Rows | Want

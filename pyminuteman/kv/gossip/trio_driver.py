@@ -26,7 +26,7 @@ from pyminuteman.kv.gossip.replica import Replica
 from pyminuteman.kv.gossip.replication import Broadcast, Output
 from pyminuteman.kv.gossip.versions import Actor
 from pyminuteman.kv.lapses import Lapses
-from pyminuteman.kv.operations import OperationT, SharedKey, SharedValue, ValueT, check_shared_key
+from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_shared_key
 from pyminuteman.kv.store import NO_NEIGHBOUR, Changes, Entry, StoreLimits, check_own_key
 from pyminuteman.kv.watches import Watch, Watches
 from pyminuteman.membership import Delivered, LocalProtocolError, Membership
@@ -151,9 +151,9 @@ class GossipStore:
     def entries(self, prefix: str = "") -> list[Entry]:
         return self._home.locked(lambda: self._replica.owners.entries(prefix))
 
-    def read(self, key: SharedKey[ValueT, Any]) -> ValueT | None:
+    def read[V: SharedValue](self, key: SharedKey[V, Any]) -> V | None:
         check_shared_key(key)
-        return cast("ValueT | None", self._home.locked(lambda: self._replica.read(key)))
+        return cast("V | None", self._home.locked(lambda: self._replica.read(key)))
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
         return self._home.locked(lambda: self._replica.shared.values(prefix))
@@ -200,14 +200,14 @@ class GossipStore:
         await self._publish(outputs)
 
     @trio.lowlevel.enable_ki_protection
-    async def update(self, key: SharedKey[ValueT, OperationT], *operations: OperationT) -> ValueT | None:
+    async def update[V: SharedValue, C: Operation](self, key: SharedKey[V, C], *operations: C) -> V | None:
         check_shared_key(key)
         self._must_be_open()
         self._replica.wall_offset = self._clock.read()
         outputs = self._home.locked(lambda: self._replica.update(key, operations, trio.current_time()))
         value = self._replica.read(key)
         await self._publish(outputs)
-        return cast("ValueT | None", value)
+        return cast("V | None", value)
 
     async def _publish(self, outputs: Iterable[Output]) -> None:
         """Send a write even if its caller is cancelled. Other nodes would miss it until the next comparison."""

@@ -6,7 +6,7 @@ input; :mod:`pyminuteman.membership.codec` turns these into one error.
 
 from collections.abc import Callable
 from struct import Struct
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from pyminuteman._util.packing import U8, U16, U32, U64, read_bytes, read_integer, read_list
 from pyminuteman.addresses import Endpoint, NodeId
@@ -59,7 +59,7 @@ _INTERVAL_MAX_MS: Final = 60_000
 _ID: Final = Struct(">16s")
 
 
-Fields: TypeAlias = list[Any]
+type Fields = list[Any]
 """An unpacked message: its type, then its fields."""
 
 

@@ -37,7 +37,7 @@ PACKETS_KEPT: Final = 4096
 BYTES_KEPT: Final = 256 * 1024 * 1024
 """Their payloads, by default: room for 256 of the largest."""
 
-T_co = TypeVar("T_co", covariant=True)
+T_co = TypeVar("T_co", covariant=True)  # mypy would infer an invariant one from the private queue
 
 
 @defers_ctrl_c

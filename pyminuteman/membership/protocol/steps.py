@@ -5,7 +5,6 @@ serial, number or time that shows whether it is stale, and a stale timer does no
 """
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.membership.effects import Effect
@@ -116,7 +115,7 @@ class MissingDue:
     """Ask for packets that were announced and did not come."""
 
 
-Timer: TypeAlias = (
+type Timer = (
     HeartbeatDue
     | DeadlineDue
     | RequestDue
@@ -203,4 +202,4 @@ class EpochChanged:
     me: Peer
 
 
-Step: TypeAlias = Effect | SetTimer | LinkMade | LinkLost | LinkSilent | Accused | UnaccusedLoss | ContactGone | EpochChanged
+type Step = Effect | SetTimer | LinkMade | LinkLost | LinkSilent | Accused | UnaccusedLoss | ContactGone | EpochChanged

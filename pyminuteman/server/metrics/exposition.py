@@ -5,7 +5,7 @@ Pure. Names end in the unit, counters in ``_total``; label values are escaped, s
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.outcomes import Latency
@@ -16,9 +16,9 @@ HISTOGRAM: Final = "histogram"
 _LINES_AT_ONCE: Final = 256
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
-Row: TypeAlias = tuple[str, float]
+type Row = tuple[str, float]
 """A sample: its labels, as :func:`labelled` writes them, and its value."""
-Values: TypeAlias = float | Mapping[str, float] | Mapping[tuple[str, ...], float] | Mapping[str, Histogram] | None
+type Values = float | Mapping[str, float] | Mapping[tuple[str, ...], float] | Mapping[str, Histogram] | None
 """A metric's samples by label value (or tuple of values); a number if it has no labels; None for no sample."""
 
 

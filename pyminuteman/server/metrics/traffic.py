@@ -4,7 +4,7 @@ For speed, backend rows are written without an object each. Empty chunks let oth
 """
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from pyminuteman.controller.kernel.histogram import Histogram
 from pyminuteman.controller.outcomes import Latency, Outcome
@@ -18,7 +18,7 @@ from pyminuteman.vips.choosing.places import possible_places
 from pyminuteman.vips.model import BackendKey, VIPKey
 
 _ROWS_AT_ONCE: Final = 256
-_Numbers: TypeAlias = tuple[int, ...]
+type _Numbers = tuple[int, ...]
 
 SERVICES: Final[Sequence[Metric[Callable[[ServiceStatistics], int]]]] = (
     Metric(

@@ -11,7 +11,7 @@ import json
 import logging
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final, NoReturn, TypeAlias
+from typing import Final, NoReturn
 
 import trio
 
@@ -25,7 +25,7 @@ _SOURCES_MAX: Final = 100
 _RETRY_SECONDS: Final = 5.0
 _log = logging.getLogger("pyminuteman.daemon")
 
-Addresses: TypeAlias = Mapping[str, tuple[str, ...]]
+type Addresses = Mapping[str, tuple[str, ...]]
 """By host name."""
 
 

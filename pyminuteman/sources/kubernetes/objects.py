@@ -10,15 +10,13 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from pyminuteman.ipvs.service import Persistence, Protocol
 from pyminuteman.parsing.ipvs_words import PROTOCOLS
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.lenient_json import address, number, port, rows, table, text
 from pyminuteman.vips.model import VIPKey
-
-T = TypeVar("T")
 
 SERVICE_NAME: Final = "kubernetes.io/service-name"
 """The label by which an EndpointSlice belongs to a Service of its namespace."""
@@ -109,8 +107,8 @@ class Unreadable(NamedTuple):
     reason: str
 
 
-Read = Callable[[Name, Mapping[str, Any]], T]
-Updates = dict[Name, T | Unreadable | None]
+type Read[T] = Callable[[Name, Mapping[str, Any]], T]
+type Updates[T] = dict[Name, T | Unreadable | None]
 """Objects by name; None for one that was deleted."""
 
 

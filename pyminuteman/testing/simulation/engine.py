@@ -15,7 +15,7 @@ clock, on hash order or on unseeded randomness, so the seed determines the run.
 import heapq
 import math
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 from zlib import crc32
 
 from pyminuteman.addresses import Endpoint
@@ -53,7 +53,7 @@ class SimulationFailed(Exception):
     """A node raised an exception (the chained cause), or a message storm occurred. The simulation has stopped."""
 
 
-_Entry: TypeAlias = tuple[float, int, Callable[[Any, Any], None], Any, Any]
+type _Entry = tuple[float, int, Callable[[Any, Any], None], Any, Any]
 
 
 class Engine:

@@ -1,7 +1,6 @@
 """The timed operations of a scenario, as printable data."""
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from pyminuteman.testing.simulation.world import Simulation
 
@@ -195,4 +194,4 @@ class SetKeys:
         world.change_keys(world.hosts[self.host], self.keys)
 
 
-Operation: TypeAlias = Start | Kill | Restart | Upgrade | Pause | Partition | Cut | Heal | Leave | Multicast | SetTags | SetKeys
+type Operation = Start | Kill | Restart | Upgrade | Pause | Partition | Cut | Heal | Leave | Multicast | SetTags | SetKeys

@@ -2,9 +2,9 @@
 
 import shlex
 from collections.abc import Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
-Found: TypeAlias = Iterator[tuple[str, str]]
+type Found = Iterator[tuple[str, str]]
 """Problems, as kind and text."""
 LISTED_MAX: Final = 10
 """Problems of one kind that are listed one by one. Things tend to fail together, and would crowd out other kinds."""

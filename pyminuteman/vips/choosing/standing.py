@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from enum import Enum, IntEnum, auto
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.vips.model import BackendKey, VIPKey
@@ -109,4 +109,4 @@ class Standing(NamedTuple):
 
 WELL: Final = Standing()
 """That of a backend without a record."""
-Standings: TypeAlias = Mapping[tuple[VIPKey, BackendKey], Standing]
+type Standings = Mapping[tuple[VIPKey, BackendKey], Standing]
