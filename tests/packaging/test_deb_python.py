@@ -61,6 +61,7 @@ step "one comes back" -i python.deb
 step "it is updated" -i python.deb
 chgrp minuteman /opt/python/c-private
 step "another is there" -r python
+step "an earlier one comes" -i python.deb
 step "an upgrade" -i minuteman2.deb
 """
 
@@ -108,7 +109,8 @@ def test_the_package_follows_the_pythons_that_the_service_can_run(packages: Path
         "one comes back": f"done, installed 1, /usr/bin/{NAME}",
         "it is updated": f"done, installed 1, /usr/bin/{NAME}",
         "another is there": f"done, installed 1, /opt/python/c-private/bin/{NAME}",
-        "an upgrade": f"done, installed 2, /opt/python/c-private/bin/{NAME}",
+        "an earlier one comes": f"done, installed 1, /opt/python/c-private/bin/{NAME}",
+        "an upgrade": f"done, installed 2, /usr/bin/{NAME}",
     }
     assert "WARNING: without a Python" in said["the last one goes"]
     restarts = [step for step, text in said.items() if "try-restart minuteman.service" in text]
