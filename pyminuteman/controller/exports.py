@@ -9,7 +9,7 @@ Every change makes the routers spread all connections anew, and a wrong reason t
    only that one is asked, since the checks of other nodes do not show that this host has lost its way there.
 5. What is not known changes nothing. So a restart keeps the route, and a host that has just booted has none.
 6. A fault must last for a second. A drain of the node does not wait. One that only the question of rule 4 has found must last
-   longer, and does not count while the backends reply to clients. A busy server drops SYNs and still serves its connections.
+   longer, because a busy server drops SYNs and still serves its connections.
 7. A backup counts before it has taken over. So does a drained backend that was the last, because its open connections need
    the route.
 8. A working UDP server may be silent behind a firewall. So its silence counts only beside other evidence, and never while it
@@ -30,7 +30,7 @@ from pyminuteman.vips.resolution import Reason, Resolution
 
 _PATIENCE_SECONDS: Final = 0.9
 """It covers the edit of a VIP, and a server that is started again at once. It ends just before the next review."""
-_ROUTINE_PATIENCE_SECONDS: Final = 5.5
+_ROUTINE_PATIENCE_SECONDS: Final = 8.0
 """With an audit before it and a round of questions after it, a host that has lost its backends withdraws within 15 s."""
 _ASKED_MAX: Final = 8
 """So many backends of an address are asked in one round."""
@@ -43,6 +43,8 @@ _COUNTING_SECONDS: Final = 2.5
 """The kernel adds its counters up every two seconds (ip_vs_est.c), so a shorter time may show no replies although they come."""
 _UNANSWERED_MIN: Final = 5
 """A working server ignores a datagram now and then."""
+_UNANSWERED_SECONDS: Final = 15.0
+"""Flows without a reply that are further apart may be those of scanners."""
 
 
 class ExportState(StrEnum):
@@ -189,13 +191,33 @@ def past_firewall(services: Iterable[ServiceInUse], blocked: Mapping[ServiceKey,
 
 
 class Replies:
-    """What the kernel's counters say of the replies to the clients of an address. They lag by up to two seconds."""
+    """What the kernel says of the replies to the clients of an address. Its counters lag by up to two seconds.
+
+    IPVS counts an ICMP error as a reply (handle_response_icmp in net/netfilter/ipvs/ip_vs_core.c), and conntrack does not.
+    So the counters prove nothing while no new flow gets a reply.
+    """
 
     def __init__(self) -> None:
         self._counters: Mapping[ServiceKey, Counters] = {}
         self._read_at = -inf
         self._at_last_reply: dict[ServiceKey, Counters] = {}
         self._replied_at: dict[ServiceKey, float] = {}
+        self._flows: Mapping[ServiceKey, Mapping[object, bool]] = {}
+        self._unanswered_at: dict[ServiceKey, list[float]] = {}
+        """When the last few flows began, if none has had its first reply since."""
+
+    def follow_flows(self, flows: Mapping[ServiceKey, Mapping[object, bool]], now: float) -> None:
+        """Take conntrack's clients of each service, and whether each has had a reply."""
+        before, self._flows = self._flows, flows
+        earlier, self._unanswered_at = self._unanswered_at, {}
+        for key in before.keys() & flows.keys():
+            if any(has_reply and not before[key].get(client) for client, has_reply in flows[key].items()):
+                continue
+            recent = [at for at in earlier.get(key, ()) if now - at <= _UNANSWERED_SECONDS]
+            self._unanswered_at[key] = (recent + [now] * len(flows[key].keys() - before[key].keys()))[-_UNANSWERED_MIN:]
+
+    def _fail_new_flows(self, key: ServiceKey) -> bool:
+        return len(self._unanswered_at.get(key, ())) == _UNANSWERED_MIN
 
     def follow(self, counters: Mapping[ServiceKey, Counters], now: float) -> None:
         """Take a reading."""
@@ -209,15 +231,18 @@ class Replies:
         self._counters, self._read_at = counters, now
 
     def have_come(self, key: ServiceKey, *, since: float) -> bool:
+        if self._fail_new_flows(key):
+            return False
         return key in self._replied_at and self._replied_at[key] >= min(since, self._read_at - _COUNTING_SECONDS)
 
     @property
     def have_stopped(self) -> bool:
         """Whether the clients of a service that used to reply get nothing. One that is idle or never replies is fine."""
-        return any(
-            last.out_packets and self._counters[key].in_packets - last.in_packets >= _UNANSWERED_MIN
-            for key, last in self._at_last_reply.items()
-        )
+        for key, last in self._at_last_reply.items():
+            unanswered = self._counters[key].in_packets - last.in_packets
+            if last.out_packets and (unanswered >= _UNANSWERED_MIN or self._fail_new_flows(key)):
+                return True
+        return False
 
 
 class Export:
@@ -244,11 +269,6 @@ class Export:
     def is_waiting(self) -> bool:
         """Whether it has a fault that has not lasted yet."""
         return self.is_exported and self._faulty_since < inf
-
-    @property
-    def is_only_in_doubt(self) -> bool:
-        """Whether the question of rule 4 is all that speaks against its route."""
-        return self._missed_at is not None
 
     @property
     def waits_for_checks(self) -> bool:
@@ -323,8 +343,6 @@ class Export:
             # A routed server may listen on the VIP alone. One that has accepted at its own address does not.
             return question.is_routed and question.service not in self._have_accepted
         if answer is Answer.SILENT:
-            if question.service.protocol is Protocol.TCP and not self.is_only_in_doubt:
-                return False
             return self.replies.have_come(question.service, since=self._began) or not self._minds_silence(services)
         return answer is Answer.ACCEPTS
 

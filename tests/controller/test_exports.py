@@ -141,27 +141,24 @@ def test_udp_servers_fall_silent(at_first: Answer, verdict: ExportVerdict, *, ha
 
 
 @pytest.mark.parametrize(
-    ("replies", "fails_open", "is_isolated", "goes_at"),
+    ("fails_open", "is_isolated", "goes_at"),
     [
-        pytest.param(0, False, False, 7, id="idle"),
-        pytest.param(9, False, False, None, id="open connections go on"),
-        pytest.param(9, True, False, 3, id="its check fails too"),
-        pytest.param(0, False, True, 3, id="isolated"),
+        pytest.param(False, False, 9, id="nothing else is wrong"),
+        pytest.param(True, False, 3, id="its check fails too"),
+        pytest.param(False, True, 3, id="isolated"),
     ],
 )
-def test_a_server_that_misses_the_routine_handshake(replies, fails_open, is_isolated, goes_at):
+def test_a_server_that_misses_the_routine_handshake(fails_open, is_isolated, goes_at):
     address, services = export(), [ServiceInUse((WEB,))]
     address.follow(address.judge(services, {WEB: Answer.ACCEPTS}), began=0, now=0)
     address.begin(1, is_isolated=is_isolated)
     address.take_routine_answer(address.routine_question(services), Answer.SILENT, services)
-    address.replies.follow({WEB.service: Counters()}, 1)
     gone = []
     for now in range(2, 30):
         address.begin(now, is_isolated=is_isolated)
-        address.replies.follow({WEB.service: Counters(out_packets=replies * now)}, now)
         address.follow(address.judge([ServiceInUse((WEB,), fails_open)], {WEB: Answer.SILENT}), began=now, now=now)
         gone += [now] * (not address.is_exported)
-    assert gone == ([] if goes_at is None else list(range(goes_at, 30)))
+    assert gone == list(range(goes_at, 30))
 
 
 def test_an_isolated_node_does_not_begin_to_export_for_silent_servers() -> None:
@@ -187,6 +184,24 @@ def test_the_replies_to_clients_are_answers(
     address.begin(0, is_isolated=True)
     for now, (sent, replies) in (0, before), (seconds, after):
         address.replies.follow({DNS.service: Counters(in_packets=sent, out_packets=replies)}, now)
+    assert address.judge([service], {DNS: Answer.SILENT}) == verdict
+
+
+@pytest.mark.parametrize("service", [working(DNS), failing(DNS)])
+@pytest.mark.parametrize(
+    ("seconds", "has_reply", "verdict"),
+    [
+        pytest.param(1, False, rules.NO_ANSWER, id="only errors come"),
+        pytest.param(1, True, rules.EXPORTED, id="clients are served"),
+        pytest.param(4, False, rules.EXPORTED, id="a scanner now and then"),
+    ],
+)
+def test_icmp_errors_are_no_replies_although_ipvs_counts_them(service, seconds, has_reply, verdict):
+    address = export(was_exported=True)
+    address.begin(0, is_isolated=True)
+    for step in range(8):
+        address.replies.follow({DNS.service: Counters(in_packets=step, out_packets=step)}, step * seconds)
+        address.replies.follow_flows({DNS.service: {"old": True} | dict.fromkeys(range(step), has_reply)}, step * seconds)
     assert address.judge([service], {DNS: Answer.SILENT}) == verdict
 
 

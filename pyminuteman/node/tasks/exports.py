@@ -5,8 +5,10 @@ something is in doubt. Otherwise an audit asks one backend, looks at the host's 
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain
+from math import inf
 from random import Random
 from typing import Final, NamedTuple, NoReturn
 
@@ -20,6 +22,7 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.exported_routes import read_exported, write_exported
 from pyminuteman.host.floating.forwarding import MAKES_A_ROUTER, why_not_forwarding
 from pyminuteman.host.interfaces.links import Links
+from pyminuteman.host.kernel_calls.conntrack import find_flows
 from pyminuteman.host.trace.outside import Way, way_from_routers
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.node.tasks.export_checks import look_up
@@ -28,9 +31,11 @@ from pyminuteman.node.tasks.export_probes import ask_backend, ask_by_tcp, ask_in
 from pyminuteman.vips.resolution import Resolution
 
 _DOUBT_SECONDS: Final = 1.0
-_AUDIT_SECONDS: Final = 5.0
+_AUDIT_SECONDS: Final = 3.0
 _REST_SECONDS: Final = 0.1
 """A look at the services reads all VIPs, so a busy control loop does not cause one for each of its rounds."""
+_ISOLATION_SECONDS: Final = 10.0
+"""A node that can receive but not send gets a link now and then, and loses it again."""
 _LEAVE_SECONDS: Final = 1.0
 """How long the host goes on serving after its last withdrawal, while the routers learn of it."""
 
@@ -63,6 +68,7 @@ class Exports:
         self._keys: tuple[frozenset[ServiceKey] | None, dict[str, list[ServiceKey]]] = None, {}
         self._inputs = _Inputs(None, is_drained=False)
         self._resolutions: dict[ServiceKey, Resolution] = {}
+        self._isolated_until = -inf
         self._firewall = ExportFirewall(self._wake)
         self._changed = trio.Event()
         self._reviewing = trio.CancelScope()
@@ -132,9 +138,18 @@ class Exports:
 
     def _look(self) -> None:
         is_drained = self._drains() and self._runner.store.me in self._runner.controller.overrides.node_drains
-        before, self._inputs = self._inputs, _Inputs(self._services(), is_drained, self._is_isolated())
+        before, self._inputs = self._inputs, _Inputs(self._services(), is_drained, self._counts_as_isolated())
         if before != self._inputs:
             self._wake()
+
+    def _counts_as_isolated(self) -> bool:
+        now = trio.current_time()
+        still_counts = now < self._isolated_until
+        if not self._is_isolated():
+            return still_counts
+        if still_counts or rules.EXPORTED in self._shown.values():  # a host that boots must not wait for that time
+            self._isolated_until = now + _ISOLATION_SECONDS
+        return True
 
     def _wake(self) -> None:
         self._changed.set()
@@ -196,6 +211,9 @@ class Exports:
             export.take_routine_answer(routine, await ask_by_tcp(routine), services)
         if export.questions(services):  # the counters lag, so replies from before a fault must not be left for the next review
             await self._count_replies(export, services)
+        # Listing the flows of a busy host is expensive.
+        if (self._inputs.is_isolated or Answer.SILENT in answers.values()) and (keys := _without_handshake(services)):
+            export.replies.follow_flows(await trio.to_thread.run_sync(_flows_of, keys), trio.current_time())
         verdict = export.judge(services, answers)
         if verdict != rules.EXPORTED:
             return verdict
@@ -215,7 +233,7 @@ class Exports:
         return objection or answer
 
     async def _count_replies(self, export: Export, services: Sequence[ServiceInUse]) -> None:
-        keys = _replying_here(services) if export.is_only_in_doubt else _without_handshake(services)
+        keys = _without_handshake(services)
         found = await self._reconciler.packed_statistics(keys) if keys else {}
         export.replies.follow({key: service.counters for key, service in found.items()}, trio.current_time())
 
@@ -255,15 +273,21 @@ def _ways(services: Iterable[ServiceInUse]) -> dict[ServiceKey, Way]:
     return ways
 
 
-def _replying_here(services: Iterable[ServiceInUse]) -> list[ServiceKey]:
-    """The services whose replies pass this host."""
-    firsts = [service.backends[0] for service in services if service.backends]
-    return [first.service for first in firsts if not first.is_routed]
-
-
 def _without_handshake(services: Iterable[ServiceInUse]) -> list[ServiceKey]:
-    """Those of them whose servers need not answer our questions."""
-    return [key for key in _replying_here(services) if key.protocol is not Protocol.TCP]
+    """The services whose servers need not answer our questions, and whose replies pass this host."""
+    firsts = [service.backends[0] for service in services if service.backends]
+    return [first.service for first in firsts if first.service.protocol is not Protocol.TCP and not first.is_routed]
+
+
+def _flows_of(keys: Iterable[ServiceKey]) -> dict[ServiceKey, dict[object, bool]]:
+    """The clients of each service that conntrack can list, and whether each has had a reply. This blocks."""
+    found: dict[ServiceKey, dict[object, bool]] = {}
+    for key in keys:
+        assert key.protocol is not None  # an exported address has no firewall mark
+        with suppress(HostSetupError):
+            flows = find_flows(key.family, key.protocol, lambda _: True, [(key.address, key.port)], unanswered=False)
+            found[key] = {flow.client: flow.has_reply for flow in flows}
+    return found
 
 
 def _sentence(address: str, verdict: ExportVerdict) -> str:

@@ -38,7 +38,7 @@ class Rig:
         self.writes: list[frozenset[str]] = []
         self.answer, self.asked, self.of_host = Answer.ACCEPTS, 0, rules.EXPORTED
         self.asking_seconds, self.needs_forwarding = 0.0, None
-        self.drains = self.lets_go = self.refuses = False
+        self.is_isolated = self.drains = self.lets_go = self.refuses = False
         patch.setattr(task, "write_exported", self._write)
         patch.setattr(task, "read_exported", lambda: self.routes)
         self.routine_questions = self.readings = self.ruleset = 0
@@ -53,16 +53,13 @@ class Rig:
 
     def running(self) -> AbstractAsyncContextManager[None]:
         runner: Any = self
-        self.exports = task.Exports(runner, [ADDRESS], self.routes, lambda: self.drains, lambda: False)
+        self.exports = task.Exports(runner, [ADDRESS], self.routes, lambda: self.drains, lambda: self.is_isolated)
         return holding(self.exports, lambda: self.lets_go)
 
     async def wait_synced(self) -> None:
         await self._round.wait()
 
     wait_refreshed = wait_synced
-
-    async def packed_statistics(self, _keys):
-        return {}
 
     async def sync(self, vip: VIP = WEB, *, fails: bool = False) -> None:
         adjustments = Adjustments(unhealthy=frozenset([(None, BACKEND.key)] if fails else []))
@@ -131,7 +128,7 @@ async def test_a_booted_host_exports_once_it_can_serve_and_is_then_quiet(rig: Ri
         for _ in range(300):
             await rig.sync()
         assert rig.asked == 0
-        assert rig.routine_questions <= len(rig.writes) <= 13, "only audits"
+        assert rig.routine_questions <= len(rig.writes) <= 21, "only audits"
         assert rig.readings == 1
 
 
@@ -218,7 +215,7 @@ async def test_only_a_masqueraded_vip_needs_forwarding(rig: Rig, forward: Forwar
         assert rig.needs_forwarding is (forward is ForwardingMethod.MASQUERADE)
 
 
-@pytest.mark.parametrize(("seconds", "stays"), [(5, True), (12, False)])
+@pytest.mark.parametrize(("seconds", "stays"), [(7, True), (13, False)])
 @on_virtual_clock
 async def test_a_lost_way_is_found_although_no_check_fails(rig: Rig, seconds: float, *, stays: bool) -> None:
     async with rig.running():
@@ -229,6 +226,18 @@ async def test_a_lost_way_is_found_although_no_check_fails(rig: Rig, seconds: fl
         rig.answer = Answer.ACCEPTS
         await trio.sleep(5)
         assert (all(rig.writes), rig.routes) == (stays, {ADDRESS})
+
+
+@on_virtual_clock
+async def test_a_link_that_comes_and_goes_ends_no_isolation(rig):
+    async with rig.running():
+        await rig.sync()
+        seen = []
+        for is_isolated in True, False, True, False, False, False, False:
+            rig.is_isolated = is_isolated
+            await trio.sleep(4)
+            seen.append(rig.exports._inputs.is_isolated)
+        assert (seen[:5], seen[-1]) == ([True] * 5, False)
 
 
 @on_virtual_clock
