@@ -19,8 +19,8 @@ WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound
 PORT_MAX: Final = 65535
 GOSSIP_PORT: Final = 61420
 
-type Address = str | IPv4Address | IPv6Address
-type Network = str | IPv4Network | IPv6Network | IPv4Address | IPv6Address
+Address = str | IPv4Address | IPv6Address
+Network = str | IPv4Network | IPv6Network | IPv4Address | IPv6Address
 """A network; a bare address is a single-address network."""
 
 _PACKED_ENDPOINT_SIZES: Final = (6, 18)
@@ -227,7 +227,7 @@ class HostPort(NamedTuple):
         return f"{self.host}:{self.port}"
 
 
-type Contact = Endpoint | HostPort
+Contact = Endpoint | HostPort
 """A peer's address or DNS name, with its port."""
 
 

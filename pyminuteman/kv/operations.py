@@ -185,7 +185,7 @@ class InMap:
         check_operation(self.field.kind, self.operation)
 
 
-type Operation = Assign | Add | Enable | Disable | AddElement | RemoveElement | Remove | InMap
+Operation = Assign | Add | Enable | Disable | AddElement | RemoveElement | Remove | InMap
 """A change of a shared value."""
 
 _KNOWN: Final[dict[Kind, tuple[type, ...]]] = {

@@ -157,7 +157,6 @@ class Delivered:
     route: tuple[NodeId, ...] | None = None
 
 
-# Programs pass it to isinstance, which refuses the alias of a `type` statement.
 Notification = (
     MemberUp
     | MemberSuspect
@@ -181,4 +180,4 @@ class Notify:
     notification: Notification
 
 
-type Effect = Send | Notify
+Effect = Send | Notify

@@ -194,4 +194,4 @@ class SetKeys:
         world.change_keys(world.hosts[self.host], self.keys)
 
 
-type Operation = Start | Kill | Restart | Upgrade | Pause | Partition | Cut | Heal | Leave | Multicast | SetTags | SetKeys
+Operation = Start | Kill | Restart | Upgrade | Pause | Partition | Cut | Heal | Leave | Multicast | SetTags | SetKeys
