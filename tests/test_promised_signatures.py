@@ -50,6 +50,10 @@ def required(function: Callable[..., Any]) -> Iterator[Any]:
 
 
 def classes_in(hint: Any) -> Iterator[type]:
+    if isinstance(hint, typing.TypeAliasType):
+        if hint.__name__ != "SharedValue":  # it contains itself
+            yield from classes_in(hint.__value__)
+        return
     origin = typing.get_origin(hint) or hint
     if inspect.isclass(origin):
         yield origin

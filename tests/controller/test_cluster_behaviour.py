@@ -298,7 +298,7 @@ async def test_a_backend_that_was_out_before_a_restart_stays_out_until_it_answer
 @on_virtual_clock
 async def test_a_full_store_keeps_what_it_has_and_takes_the_rest_when_there_is_room() -> None:
     async with open_cluster() as cluster:
-        node = await cluster.start(rig=Rig(max_loss_percent=100), limits=StoreLimits(own_keys_max=10))
+        node = await cluster.start(rig=Rig(max_loss_percent=100), limits=StoreLimits(own_keys_max=9))
         hosts = range(1, 6)
         node.source.push([vip(API, *hosts)])
         await all_have([node], dict.fromkeys(hosts, 1), API)
