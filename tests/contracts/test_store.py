@@ -50,7 +50,7 @@ class Nodes(Protocol):
         """Its node leaves: its entries go."""
 
 
-type Engine = Callable[[], AbstractAsyncContextManager[Nodes]]
+Engine = Callable[[], AbstractAsyncContextManager[Nodes]]
 
 
 class GossipNodes:

@@ -26,7 +26,7 @@ _MTU_BYTES = 65507
 """The largest UDP payload over IPv4."""
 _WAITING_MAX = 4096
 _FIRST_FREE_PORT = 49152
-type _StreamPair = tuple[trio.abc.Stream, str]
+_StreamPair = tuple[trio.abc.Stream, str]
 
 
 @dataclass(frozen=True, slots=True)
