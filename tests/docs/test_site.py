@@ -68,7 +68,7 @@ def test_the_reference_has_signatures_and_docstrings(site: Path) -> None:
     assert re.search(r"(?<!async )set_vips\(\s*vips: ", text)
     assert "Replace this node's VIPs" in text
     assert "AbstractAsyncContextManager[Node]" in text
-    assert "status() → schema.Status" in text
+    assert "status() → Status" in text
     assert "endpoint: str" in text
     assert "parts_of" not in text
 

@@ -74,7 +74,7 @@ class DesiredTable:
         self._are_ports_cut = False
         self._book = AddressBook() if book is None else book
         self._adjustments = Adjustments()
-        self._standings: Standings = {}
+        self._standings: Standings | None = {}
         self._vips: dict[VIPKey, VIP] = {}
         self._claims: dict[VIPKey, tuple[Claim, ...]] = {}
         self._to_hold: Mapping[VIPKey, VIP] = {}
@@ -190,12 +190,9 @@ class DesiredTable:
 
     def adjust(self, adjustments: Adjustments, standings: Standings | None = None) -> None:
         """Set :attr:`Conditions.adjustments` and :attr:`Conditions.standings`."""
-        if standings is None:
-            standings = {
-                (vip, key): adjustments.standing(vip, key) for key in adjustments.failing() for vip in self.vips_with(key)
-            }
-        earlier, self._standings = self._standings, standings
-        before, self._adjustments = self._adjustments, adjustments
+        earlier, before = self._present_standings(), self._adjustments
+        self._standings, self._adjustments = standings, adjustments
+        standings = self._present_standings()
         targets: set[BackendTarget] = set(before.drained ^ adjustments.drained) | (before.cut ^ adjustments.cut)
         for pair, _ in earlier.items() ^ standings.items():
             if not earlier.get(pair, WELL).has_effect_of(standings.get(pair, WELL)):
@@ -208,6 +205,13 @@ class DesiredTable:
         drained = (before.drained_agents ^ adjustments.drained_agents) | (before.cut_agents ^ adjustments.cut_agents)
         for agent in departed | drained:
             self._dirty |= self._hosts.vips_on(agent)
+
+    def _present_standings(self) -> Standings:
+        """Those that the adjustments give are not kept, because they also count for VIPs that come later."""
+        if self._standings is not None:
+            return self._standings
+        adjustments = self._adjustments
+        return {(vip, key): adjustments.standing(vip, key) for key in adjustments.failing() for vip in self.vips_with(key)}
 
     def resume(self, vip: VIP, in_use: Iterable[BackendKey]) -> None:
         """Note which backends of a VIP the kernel had in use when this node started."""

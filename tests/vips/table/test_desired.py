@@ -328,6 +328,15 @@ Steps = st.lists(
 )
 
 
+def test_a_failed_check_counts_for_a_vip_that_comes_later():
+    failing, working = Backend("10.0.0.1", 1), Backend("10.0.0.2", 1)
+    desired = DesiredTable()
+    desired.adjust(Adjustments(unhealthy=frozenset({(None, failing.key)})))
+    desired.put(KEYS[0], [claim(KEYS[0], failing, working)])
+    (rows,) = desired.refresh(reach({})).services.values()
+    assert {row.address for row in rows if row.weight} == {working.address}
+
+
 @given(Steps)
 def test_an_incremental_table_equals_a_fresh_one(steps: list[tuple[str, Any, Any]]) -> None:
     desired = DesiredTable(own_addresses=["10.0.0.1"], book=AddressBook([TINY, TINY6]))
