@@ -3,12 +3,11 @@
 import socket
 from typing import Final
 
-from pyminuteman.host.interfaces.messages import PROTOCOL
+from pyminuteman.host.interfaces.messages import DELETE_ROUTE, PROTOCOL
 from pyminuteman.host.kernel_calls import netlink
 
 _ROUTE_GROUPS: Final = 0x40 | 0x400
 """RTMGRP_IPV4_ROUTE and RTMGRP_IPV6_ROUTE."""
-_DELETE_ROUTE: Final = 25
 _TYPE_AT, _SEQUENCE_AT, _PROTOCOL_AT = 4, 8, 21
 """The places of nlmsg_type, nlmsg_seq and rtm_protocol in a message."""
 
@@ -19,7 +18,7 @@ def watch_deletions() -> socket.socket:
     # A filter loads numbers in the network's byte order, and netlink has the host's.
     program = [
         (load_half, 0, 0, _TYPE_AT),
-        (if_equal, 0, 6, socket.htons(_DELETE_ROUTE)),
+        (if_equal, 0, 6, socket.htons(DELETE_ROUTE)),
         (load_byte, 0, 0, _PROTOCOL_AT),
         (if_equal, 0, 4, PROTOCOL),
         (load_word, 0, 0, _SEQUENCE_AT),

@@ -11,7 +11,7 @@ from pyminuteman.addresses import format_address, parse_address
 from pyminuteman.host.kernel_calls.netlink import APPEND, CREATE, NESTED, REPLACE, Request, attribute, attributes
 
 NEW_ADDRESS, DELETE_ADDRESS, GET_ADDRESS = 20, 21, 22
-_NEW_ROUTE, _DELETE_ROUTE, GET_ROUTE = 24, 25, 26
+NEW_ROUTE, DELETE_ROUTE, GET_ROUTE = 24, 25, 26
 ADDRESS: Final = Struct("=BBBBI")
 LOCAL_TABLE, MAIN_TABLE = 255, 254
 LOOPBACK_INDEX: Final = 1
@@ -119,15 +119,15 @@ def route_request(route: Route, *, add: bool) -> Request:
         metrics = attribute(_RTAX_LOCK, _NUMBER.pack(1 << _RTAX_MTU)) + attribute(_RTAX_MTU, _NUMBER.pack(_MTU_MAX))
         body += attribute(_RTA_METRICS | NESTED, metrics)
     if not add:
-        return Request(_DELETE_ROUTE, 0, body)
+        return Request(DELETE_ROUTE, 0, body)
     # Of IPv4 routes to one address, the first counts (fib_table_insert). That must be the one for this host's clients.
     is_last = ":" not in route.address and route.device != LOOPBACK_INDEX
-    return Request(_NEW_ROUTE, CREATE | APPEND if is_last else CREATE, body)
+    return Request(NEW_ROUTE, CREATE | APPEND if is_last else CREATE, body)
 
 
 def kernel_route_removal(route: Route) -> Request:
     """Delete the route that the kernel has made for the same address and device."""
-    return Request(_DELETE_ROUTE, 0, _route_body(route, _BY_KERNEL))
+    return Request(DELETE_ROUTE, 0, _route_body(route, _BY_KERNEL))
 
 
 def _route_body(route: Route, protocol: int) -> bytes:

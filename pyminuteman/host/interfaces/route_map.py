@@ -21,11 +21,13 @@ from pyminuteman.host.interfaces.links import GET_LINK, LINK
 from pyminuteman.host.interfaces.messages import (
     ADDRESS,
     DELETE_ADDRESS,
+    DELETE_ROUTE,
     GET_ADDRESS,
     GET_ROUTE,
     LOOPBACK_INDEX,
     MAIN_TABLE,
     NEW_ADDRESS,
+    NEW_ROUTE,
 )
 from pyminuteman.host.interfaces.routing import NEXTHOP_BYTES, ROUTE, Hop, Route, Routing, Span
 from pyminuteman.host.kernel_calls import netlink
@@ -33,7 +35,7 @@ from pyminuteman.host.netns.namespaces import in_namespace
 
 ROUTES_MAX: Final = 50_000
 """Asking about so many takes a few seconds. A router with the Internet's whole table has more."""
-_NEW_LINK, _DELETE_LINK, _NEW_ROUTE, _DELETE_ROUTE, _GET_RULE = 16, 17, 24, 25, 34
+_NEW_LINK, _DELETE_LINK, _GET_RULE = 16, 17, 34
 _NEW_NEXTHOP, _DELETE_NEXTHOP, _GET_NEXTHOP = 104, 105, 106
 _GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | 1 << 18 | 1 << 31
 """The links, the addresses, routes and rules of IPv4 and IPv6, and the nexthop objects."""
@@ -117,7 +119,7 @@ class RouteMap:
         return all(self._note(*message) for datagram in datagrams for message in netlink.messages(datagram))
 
     def _note(self, kind: int, payload: bytes) -> bool:
-        if kind in {_NEW_ROUTE, _DELETE_ROUTE}:
+        if kind in {NEW_ROUTE, DELETE_ROUTE}:
             self._note_route(payload)
             return len(self._spans) <= self._spans_max  # only a new map drops the networks of deleted routes
         if kind in {_NEW_LINK, _DELETE_LINK}:

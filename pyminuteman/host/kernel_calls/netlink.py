@@ -4,15 +4,15 @@ Headers are in the host's byte order. Callers that must not block use :func:`mes
 own.
 """
 
-import ctypes
 import os
 import socket
 from collections.abc import Iterator, Sequence
 from errno import EINTR
-from struct import Struct, pack
+from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman._system.forks import close_on_fork
+from pyminuteman.host.kernel_calls.socket_filter import Program, attach_filter
 from pyminuteman.host.netns.namespaces import in_namespace
 
 ROUTE: Final = 0
@@ -32,7 +32,6 @@ TIMEOUT_SECONDS: Final = 10.0
 """How long the kernel may take for each datagram of an answer."""
 OWN_SEQUENCES: Final = 77 << 24
 """The sequence numbers of our changes begin here. The kernel's reports of a change repeat its number."""
-_ATTACH_FILTER: Final = 26
 _REQUEST: Final = 0x1
 _DUMP_INTERRUPTED: Final = 0x10
 _DUMP_TRIES: Final = 5
@@ -189,16 +188,15 @@ def attributes(data: bytes, at: int = 0) -> dict[int, bytes]:
     return found
 
 
-def subscribe(groups: int, program: Sequence[tuple[int, int, int, int]] = ()) -> socket.socket:
+def subscribe(groups: int, program: Program = ()) -> socket.socket:
     """Open a socket that gets the messages of these multicast groups of rtnetlink. It does not block.
 
-    A ``program`` chooses among them (Documentation/networking/filter.rst).
+    A ``program`` chooses among them.
     """
     watch = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
     try:
         if program:
-            code = ctypes.create_string_buffer(b"".join(pack("HBBI", *line) for line in program))
-            watch.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, pack("HP", len(program), ctypes.addressof(code)))
+            attach_filter(watch, program)
         watch.bind((0, groups))
     except OSError:
         watch.close()

@@ -3,16 +3,14 @@
 It sees an arriving packet before the firewall does, and a leaving one after the firewall and the search for the neighbour.
 """
 
-import ctypes
 import socket
-import struct
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint, format_address
+from pyminuteman.host.kernel_calls.socket_filter import attach_filter
 
 _ALL, _IPV4, _IPV6 = 0x0003, 0x0800, 0x86DD
-_ATTACH_FILTER: Final = 26
 _BYTES: Final = 160
 """Enough for the longest IP and TCP headers."""
 _READ_MAX: Final = 4096
@@ -57,8 +55,7 @@ class Capture:
             for port in ports:
                 program += [(if_equal, 0, 1, port), (finish, 0, 0, _BYTES)]
         program.append((finish, 0, 0, 0))
-        code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *line) for line in program))
-        self._socket.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HP", len(program), ctypes.addressof(code)))
+        attach_filter(self._socket, program)
 
     def read(self) -> Iterator[Sighting]:
         """The packets since the last call. Of TCP only those that open or reset a connection are returned."""
