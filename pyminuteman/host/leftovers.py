@@ -18,6 +18,8 @@ from pyminuteman.host.idle_timeout import IdleTimeoutStep
 from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.steps import Undoable
+from pyminuteman.host.way_back.settings import INHERITED_MARKS
+from pyminuteman.host.way_back.step import WayBackStep
 
 
 class Leftovers:
@@ -33,6 +35,7 @@ class Leftovers:
         self._device = DummyDevice(journal, netns, settings.device)
         self._filter = FirewallStep(journal, "auto", Parts(masquerade=False), netns)  # a removal needs none of NAT's modules
         self._arp = ARPSettings(journal, netns)
+        self.way_back = WayBackStep(journal, netns)
         self.lingering: frozenset[str] = frozenset()
 
     def all_steps(self) -> list[Undoable]:
@@ -40,6 +43,8 @@ class Leftovers:
         return [
             self._arp,
             *(sysctls.step_of(self._journal, setting, self._netns) for setting in sysctls.settings(ipv6=True)),
+            sysctls.step_of(self._journal, INHERITED_MARKS, self._netns),
+            self.way_back,
             self._device,
             self._filter,
             IdleTimeoutStep(self._journal, self._netns),
@@ -70,6 +75,8 @@ class Leftovers:
         """Remove the rules and ARP settings that are not wanted. Call it once the addresses that they protect have gone."""
         if not self._settings.parts:
             self._filter.prune()
+        if not self._settings.floating:
+            self.way_back.undo()
         if self._may_restore_arp(vips):
             self._arp.undo()
 

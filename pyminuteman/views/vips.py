@@ -227,10 +227,15 @@ class _ViewBuilder:
         partly_listed = self.partly_listed(self.claims.get(vip, ()))
         held = self.observation.desired.held_back.get(vip)
         held_back = set() if held is None else held.keys
+        masqueraded = dict(resolution.masqueraded or ())
         for backend in backends:
             view = self.backend(vip, backend, excluded.get(backend.key), kernel, partly_listed.get(backend.key, []))
             if backend.key in held_back:
                 view = replace(view, detail="; ".join(filter(None, (view.detail, _HELD_BACK))))
+            if resolution.masqueraded is not None and backend.key not in masqueraded:
+                view = replace(view, sees="client")
+            elif masqueraded and not resolution.vip.settings.keeps_clients:
+                view = replace(view, sees="holder", why_masqueraded=masqueraded[backend.key])
             yield view
 
     def backend(

@@ -130,6 +130,7 @@ class RefusalReason(StrEnum):
     NAME = "the claimant may not claim names"
     NO_NAME = "the name makes no DNS name"
     PORT = "the claimant may not claim this port"
+    NOT_FLOATING = 'client_address = "keep" works only at a floating address'
     QUARANTINED = "the place belongs to another claimant"
     DENIED_BACKEND = "no backend may be at this address"
     GUARDED_PORT = "no VIP leads to this port of a host"
@@ -198,6 +199,8 @@ class Policy:
     List the hosts' own networks here if a rule's ``vip_networks`` covers them."""
     guarded_ports: frozenset[int] = setting(GUARDED_PORTS, many(whole(1, PORT_MAX), frozenset))
     """Ports of the hosts that no backend may use, besides the cluster's and API's. Add the ports of the hosts' own services."""
+    floating: frozenset[str] = field(default=frozenset(), kw_only=True, repr=False)
+    """Internal. The floating addresses of this host."""
 
     def judge(self, claims: Iterable[Claim], hosts: Collection[str] = ()) -> Judgement:
         """Accept or refuse claims. They must include all claims on their places (:func:`place_of`).
@@ -261,6 +264,8 @@ class Policy:
         if verdict is None and not any(low <= key.port <= high for low, high in rule.ports):
             ranges = " ".join(f"{low}-{high}" for low, high in rule.ports)
             verdict = RefusalReason.PORT, f"allowed: {ranges or 'none'}"
+        if verdict is None and claim.vip.settings.keeps_clients and key.host not in self.floating:
+            verdict = RefusalReason.NOT_FLOATING, ""
         if verdict is None:
             return None
         return replace(_refusal(claim, *verdict), allows_no_address=not rule.vip_networks.texts)

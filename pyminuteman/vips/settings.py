@@ -22,6 +22,7 @@ from pyminuteman.vips.model import DRAIN_MAX_SECONDS, SLOW_START_MAX_SECONDS, In
 DEFAULTS: Final = VIPSettings()
 _FORWARDS: Final = {name: FORWARDS[name] for name in ("masquerade", "tunnel", "route")}
 _WHEN_ALL_FAIL: Final = {"keep": "keep", "refuse": "refuse"}
+_CLIENT_ADDRESS: Final = {"auto": "auto", "keep": "keep"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -172,6 +173,13 @@ SETTINGS: Final = (
         read=lambda row, place: get(row, "title", place, str),
         schema={"type": "string", "maxLength": 255, "description": "A name for people, which is shown beside the address."},
         words=lambda settings: f'title "{settings.title}"',
+    ),
+    Setting(
+        key="client_address",
+        field="client_address",
+        read=lambda row, place: choice(row, "client_address", place, _CLIENT_ADDRESS),
+        schema={"enum": list(_CLIENT_ADDRESS), "description": "With keep, a floating address masquerades no outside client."},
+        words=lambda _: "keeps client addresses",
     ),
 )
 BY_KEY: Final = {setting.key: setting for setting in SETTINGS}

@@ -13,6 +13,7 @@ from pyminuteman.node.token import Token, read_token, shared_settings
 from tests.support.cli.joining import TOKEN, files_in, on_host
 
 FLOATING = ("10.0.0.100", "fd00::100")
+MARKS = "net.ipv4.tcp_fwmark_accept = 1"
 
 
 def configured(**host):
@@ -142,7 +143,12 @@ def test_floating_addresses_are_set_up_and_inherited(tmp_path):
     assert 'listen = "tcp://10.0.0.100:80"' in done.stdout
     config = load_config(first / "config.toml")
     assert (config.host.floating, all_remarks(config)) == (FLOATING, ())
-    assert at_boot(first) == ["net.ipv4.ip_forward = 1", "net.ipv6.conf.lan.accept_ra = 2", "net.ipv6.conf.all.forwarding = 1"]
+    assert at_boot(first) == [
+        "net.ipv4.ip_forward = 1",
+        "net.ipv6.conf.lan.accept_ra = 2",
+        "net.ipv6.conf.all.forwarding = 1",
+        MARKS,
+    ]
     assert "net.ipv4.ip_forward" in (first / "lib/minuteman/host-undo.json").read_text()
 
     token = read_token(done.stdout).text
@@ -150,7 +156,7 @@ def test_floating_addresses_are_set_up_and_inherited(tmp_path):
     assert forwards(joined) == [True, False]
     assert "never hold the floating address fd00::100, because no Ethernet device" in joined.stdout
     assert load_config(second / "config.toml").host.floating == ("10.0.0.100",)
-    assert at_boot(second) == ["net.ipv4.ip_forward = 1"]
+    assert at_boot(second) == ["net.ipv4.ip_forward = 1", MARKS]
 
     elsewhere = on_lan(third, 3, "join", token, more="ip address flush dev lan; ip address add 10.0.1.3/24 dev lan")
     assert forwards(elsewhere) == [False, False]

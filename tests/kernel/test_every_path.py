@@ -15,7 +15,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.forwarding import MASQUERADE
-from tests.support.sites.every_path import CLOSED_PORT, PROTOCOLS, SILENCE, VERSIONS, SetUp, Site, Way, ask
+from tests.support.sites.every_path import CLOSED_PORT, OUTSIDE, PROTOCOLS, SILENCE, VERSIONS, SetUp, Site, Way, address_of, ask
 
 SET_UPS = [
     *(SetUp(*choice) for choice in product(("address", "route", "floating"), (True, False), ("auto", "none"))),
@@ -100,6 +100,25 @@ def assert_sources_are_those_of_direct_connections(site: Site, when: str) -> Non
         end.close()
 
 
+def assert_addresses_that_servers_see_of_outsiders(site: Site, tool: str) -> None:
+    """A server on another node needs a second daemon, and is in test_kept_clients.py."""
+    vips = [vip for vip in site.vips if vip.forward == MASQUERADE and vip.protocol != "sctp"]
+    ways = [Way("outside", vip, is_through_port) for vip in vips for is_through_port in (False, True)]
+    keeps_for_containers = site.set_up.announce == "floating" and tool == "nft"
+
+    def should_see_client(way: Way) -> bool:
+        if site.set_up.masquerade != "auto" or way.vip.backend == "host":
+            return True
+        return keeps_for_containers and way.vip.backend == "container" and not way.is_through_port
+
+    ends = {way: site.connect(way) for way in ways}
+    seen = ask(ends.values(), question=b"@")
+    sees_client = {str(way): seen[end] == address_of(OUTSIDE, way.vip.version) for way, end in ends.items()}
+    assert sees_client == {str(way): should_see_client(way) for way in ways}
+    for end in seen:
+        end.close()
+
+
 def assert_servers_are_heard_after_a_restart_of_the_tunnel(site: Site, connections: Mapping[Way, socket.socket]) -> None:
     """A client that spoke first would get a new entry of conntrack, and hide the loss of the old one."""
     vips = {vip for vip in site.vips if (vip.forward, vip.backend) == (MASQUERADE, "elsewhere") and vip.protocol != "sctp"}
@@ -151,6 +170,8 @@ def test_each_path_works_or_is_a_limit(set_up: SetUp, packet_filter: str, tmp_pa
             site.vips = [vip for vip in site.vips if (vip.version, vip.backend) != (6, "host")]
         site.start()
         kept = try_every_path(site, is_limit, problems, "at first")
+        if set_up.announce != "standby":
+            assert_addresses_that_servers_see_of_outsiders(site, packet_filter)
         if set_up.network == "tunnel":
             assert_servers_are_heard_after_a_restart_of_the_tunnel(site, kept)
         site.stop()

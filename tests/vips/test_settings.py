@@ -40,6 +40,7 @@ EXAMPLES = {
     "slow_start_seconds": (90.0, 90, "1m30s", "slow start 90 s"),
     "prefer": ("Rack", "Rack", "Rack", "prefers Rack"),
     "title": ("007 yes", "007 yes", "007 yes", 'title "007 yes"'),
+    "client_address": ("keep", "keep", "Keep", "keeps client addresses"),
 }
 RELEASED_ENTRIES = {
     "vip/732e584660689aec": b"\x97\x06\xa811.0.0.1P\x96\xa2rr(<\xa0\x02\xcb@>\x00\x00\x00\x00\x00\x00\xa0\xa4file\x00",

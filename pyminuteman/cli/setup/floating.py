@@ -1,6 +1,7 @@
 """Finds out whether this host can hold a floating address, and makes it forward, which the daemon does not do by itself."""
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from pyminuteman.cli.setup import choices, machine, texts
@@ -13,6 +14,8 @@ from pyminuteman.host.floating.lan import all_devices, find_lan, why_unusable
 from pyminuteman.host.floating.leases import read_addresses, used_by_others
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.options import DEVICE
+from pyminuteman.host.way_back.routes import has_transparent_proxy
+from pyminuteman.host.way_back.settings import INHERITED_MARKS
 
 
 def why_not(address: str) -> str:
@@ -53,6 +56,8 @@ def prepare(config: Configuration) -> Iterator[str]:
         yield from _forward("IPv4", "net.ipv4.ip_forward", config.node.state_directory)
     if any(":" in address for address in floating):
         yield from _forward("IPv6", "net.ipv6.conf.all.forwarding", config.node.state_directory)
+    if not has_transparent_proxy():
+        yield from _inherit_marks(config.node.state_directory)
 
 
 def left_to_do(config: Configuration, path: Path) -> Iterator[str]:
@@ -89,6 +94,18 @@ def _forward(family: str, name: str, state_directory: Path) -> Iterator[str]:
         yield f"This host forwards {family}, now and at every boot ({path}). Its firewall should limit what it forwards."
     for other in machine.files_that_switch_off(name, after=path):
         yield f"Problem: {other} sets {name} to 0 at every boot, and then this host cannot hold the address. Remove that line."
+
+
+def _inherit_marks(state_directory: Path) -> Iterator[str]:
+    """The daemon sets this by itself, but not under systemd or in a container."""
+    values = {INHERITED_MARKS.name: INHERITED_MARKS.value}
+    with suppress(HostSetupError, OSError):
+        if not machine.is_container():
+            machine.make_state_directory(state_directory)
+            sysctls.step_of(Journal(state_directory), INHERITED_MARKS).apply()
+            machine.create(machine.SYSCTLS / "90-minuteman-forward-replies.conf", texts.sysctls(values))
+            return
+    yield f"To let this host's servers see their clients' addresses, type on the host: {sysctls.how_to_set(values)}"
 
 
 def _router_advertisements(family: str) -> dict[str, str]:

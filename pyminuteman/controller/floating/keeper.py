@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman.controller.floating.election import Move, Wishes
+from pyminuteman.controller.floating.peers import OFFERED_MAX
 from pyminuteman.controller.floating.segment import Segment, in_thread
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.floating import leases
@@ -56,6 +57,7 @@ class LanKeeper:
         self._host = host
         self._arp = ARPKeeper(journal, may_write=host.sysctls)
         self._devices: Mapping[int, Device] = {}
+        self._present: list[DeviceAddress] = []
         self._unusable: dict[str, str] = {}
         self._arp_faults: dict[str, str] = {}
         """By device."""
@@ -83,6 +85,20 @@ class LanKeeper:
         """The MAC addresses with which this host could answer on a LAN, the most likely first."""
         others = sorted(self._devices.values(), key=lambda device: (device.kind == "veth", device.index))
         return tuple(dict.fromkeys([segment.lan.mac, *(device.mac for device in others if device.may_answer)]))
+
+    def senders_of(self, segment: Segment) -> tuple[bytes, ...]:
+        """The MAC addresses from which this host may send on a LAN. Some modes of a bond use those of its ports."""
+        bonds = {index for index, device in self._devices.items() if device.kind == "bond"}
+        ports = (device.mac for device in self._devices.values() if device.master in bonds)
+        return tuple(dict.fromkeys([segment.lan.mac, *ports]))[:OFFERED_MAX]
+
+    def addresses_of(self, segment: Segment) -> tuple[str, ...]:
+        """This host's own addresses in the subnet of a LAN."""
+        near = (assigned for assigned in self._present if assigned.index == segment.lan.index and not assigned.is_lease)
+        return tuple(assigned.address for assigned in near if any(map(assigned.is_subnet_of, segment.addresses)))[:OFFERED_MAX]
+
+    def mtu_of(self, segment: Segment) -> int:
+        return self._devices[segment.lan.index].mtu
 
     def wish(self, wishes: dict[Segment, Wishes], may_take: frozenset[str]) -> None:
         """Take in what the node knows. ``may_take`` are the addresses at which the packet filter guards this host's ports."""
@@ -181,7 +197,7 @@ class LanKeeper:
     async def _follow_survey(self, survey: _Survey) -> None:
         if _answering(survey.devices) != _answering(self._devices):
             self._settings_at = self._all_settings_at = -inf
-        self._devices, self._error = survey.devices, ""
+        self._devices, self._present, self._error = survey.devices, survey.present, ""
         self.used_by_others = leases.used_by_others(survey.present, self._host.floating)
         leased = leases.leases_among(survey.present, self._host.floating)
         before, self.segments = self.segments, []

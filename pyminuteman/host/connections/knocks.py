@@ -47,6 +47,7 @@ from pyminuteman.host.kernel_calls import netlink, nfnetlink
 from pyminuteman.host.kernel_calls.conntrack import open_netfilter
 from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint, TCPEntry, TCPState
 from pyminuteman.host.sysctls import kernel_version
+from pyminuteman.host.way_back.plan import SIGN
 from pyminuteman.ipvs.connections import Connection
 
 ANSWER_SECONDS: Final = 0.4
@@ -322,6 +323,15 @@ def _source_for(server: RawEndpoint) -> str:
         return str(sock.getsockname()[0])
 
 
+def _prepare_for_kept_address(netfilter: socket.socket, sock: socket.socket, server: RawEndpoint, client: RawEndpoint) -> None:
+    """Ask for the answer to come back through this host (:mod:`pyminuteman.host.way_back`), and make room for its entry."""
+    level, ttl = (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS) if ":" in server[0] else (socket.IPPROTO_IP, socket.IP_TTL)
+    sock.setsockopt(level, ttl, SIGN)
+    stray = _entry_of(netfilter, server, client)
+    if stray is not None and stray.flow.client == server:  # the server has sent since the cut, and this host has forwarded that
+        _is_done(netfilter, nfnetlink.delete_flow(stray.flow))
+
+
 def _knock_at_server(netfilter: socket.socket, connection: Connection, address: str, seen_as: RawEndpoint) -> _Sent:
     server = connection.destination, connection.destination_port
     decoy = _next_decoy(connection.destination)
@@ -330,6 +340,8 @@ def _knock_at_server(netfilter: socket.socket, connection: Connection, address: 
         # A server that has closed the connection already must not see a new one, however long this thread stands still.
         # Its SYN-ACK is reset when it comes after the socket is closed, or comes again.
         _drop_syns(sock)
+        if seen_as[0] == connection.client:
+            _prepare_for_kept_address(netfilter, sock, server, seen_as)
         sock.bind((address, 0))
         source = sock.getsockname()[:2]
         expires_at = monotonic() + _TRANSLATION_SECONDS - _TICK_SECONDS

@@ -15,7 +15,8 @@ from pyminuteman.host.kernel_calls import netlink
 
 # The numbers and layouts of include/uapi/linux/{rtnetlink,if_link,if,if_arp}.h.
 _COUNTER: Final = Struct("=Q")
-_IFLA_ADDRESS, _IFLA_MASTER, _IFLA_STATS64 = 1, 10, 23
+_NUMBER: Final = Struct("=I")
+_IFLA_ADDRESS, _IFLA_MTU, _IFLA_MASTER, _IFLA_STATS64 = 1, 4, 10, 23
 _IFF_NOARP, _IFF_LOWER_UP = 0x80, 0x10000
 _ETHERNET: Final = 1
 
@@ -27,6 +28,7 @@ class Device:
     Attributes:
         received: The number of packets that have arrived.
         may_answer: Whether ARP requests reach it. Those for a port of a bridge or a bond go to that instead.
+        master: The index of that bridge or bond; otherwise 0.
     """
 
     index: int
@@ -36,6 +38,8 @@ class Device:
     received: int
     kind: str = ""
     may_answer: bool = True
+    mtu: int = 1500
+    master: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +83,9 @@ def _device(payload: bytes) -> Device | None:
     name = values[IFLA_IFNAME].rstrip(b"\0").decode(errors="surrogateescape")
     (received,) = _COUNTER.unpack_from(values[_IFLA_STATS64])
     may_answer = bool(flags & IFF_UP) and _IFLA_MASTER not in values
-    return Device(index, name, values[_IFLA_ADDRESS], bool(flags & _IFF_LOWER_UP), received, kind_of(values), may_answer)
+    mtu, master = (_NUMBER.unpack(values.get(kind, bytes(4)))[0] for kind in (_IFLA_MTU, _IFLA_MASTER))
+    has_carrier = bool(flags & _IFF_LOWER_UP)
+    return Device(index, name, values[_IFLA_ADDRESS], has_carrier, received, kind_of(values), may_answer, mtu, master)
 
 
 def find_lan(address: str, present: Collection[DeviceAddress], devices: Mapping[int, Device]) -> Lan | None:

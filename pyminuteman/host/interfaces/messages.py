@@ -14,6 +14,8 @@ NEW_ADDRESS, DELETE_ADDRESS, GET_ADDRESS = 20, 21, 22
 NEW_ROUTE, DELETE_ROUTE, GET_ROUTE = 24, 25, 26
 ADDRESS: Final = Struct("=BBBBI")
 LOCAL_TABLE, MAIN_TABLE = 255, 254
+WAY_BACK_TABLES: Final = range(7700, 7764)
+"""Only marked replies take their routes (:mod:`pyminuteman.host.way_back`)."""
 LOOPBACK_INDEX: Final = 1
 """lo is the first device of every namespace (LOOPBACK_IFINDEX in include/net/flow.h)."""
 PROTOCOL: Final = 77

@@ -11,7 +11,7 @@ from struct import Struct
 from typing import Final, NamedTuple, Self
 
 from pyminuteman.host.interfaces.links import IFLA_IFNAME, LINK, kind_of
-from pyminuteman.host.interfaces.messages import ADDRESS, LOCAL_TABLE, PROTOCOL
+from pyminuteman.host.interfaces.messages import ADDRESS, LOCAL_TABLE, PROTOCOL, WAY_BACK_TABLES
 from pyminuteman.host.kernel_calls.netlink import attribute, attributes
 
 IPAddress = IPv4Address | IPv6Address
@@ -187,11 +187,11 @@ def is_conditional(route: bytes) -> bool:
 
 
 def decode_route(payload: bytes, nexthops: Mapping[int, Nexthop]) -> Route | None:
-    """None for the link-local network, which each device has."""
+    """None for the link-local network, which each device has, and for the ways back to other nodes."""
     _, _, table, _, kind, _ = ROUTE.unpack_from(payload)
     values = attributes(payload, ROUTE.size)
     span = _destinations(payload, values)
-    if _LINK_LOCAL.covers(span):
+    if _LINK_LOCAL.covers(span) or _number(values, _RTA_TABLE) in WAY_BACK_TABLES:
         return None
     objects: list[int] = []
     if number := _number(values, _RTA_NH_ID):  # with net.ipv4.nexthop_compat_mode = 0, the message has nothing else

@@ -23,6 +23,7 @@ _CT_NEW, _CT_GET, _CT_DELETE, _CT_GET_STATS = 0, 1, 2, 5
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE, _FILTER, _STATUS_MASK = 1, 2, 3, 12, 18, 25, 26
 _PROTOCOL_INFO, _SOURCE_TRANSLATION, _TIMEOUT, _DESTINATION_TRANSLATION = 4, 6, 7, 13
 _TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
+_MARK: Final = 8
 _TCP: Final = 6
 _ASSURED: Final = 1 << 2
 _SEEN_REPLY: Final = 1 << 1
@@ -72,6 +73,7 @@ class Flow(NamedTuple):
     identity: bytes = b""
     is_masqueraded: bool = False
     seen_as: RawEndpoint | None = None
+    mark: int = 0
 
 
 class TCPState(IntEnum):
@@ -119,7 +121,8 @@ def flow_of(entry: dict[int, bytes]) -> Flow | None:
     identity = attribute(_ORIGINAL | NESTED, entry[_ORIGINAL])
     identity += b"".join(attribute(kind, entry[kind]) for kind in (_ID, _ZONE) if kind in entry)
     is_masqueraded = status & (_SOURCE_NAT | _DESTINATION_NAT) == _SOURCE_NAT
-    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity, is_masqueraded, seen_as)
+    mark = int.from_bytes(entry.get(_MARK, b""))
+    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity, is_masqueraded, seen_as, mark)
 
 
 def _tuple(data: bytes) -> tuple[int, RawEndpoint, RawEndpoint]:

@@ -124,7 +124,7 @@ def policy_of(config: Configuration, written_elsewhere: Iterable[str] = ()) -> P
     """
     places = (config.node.bind, config.node.advertise, config.api.tcp)
     ports = frozenset(place.port for place in places if place is not None and place.port)
-    policy = replace(config.policy, guarded_ports=config.policy.guarded_ports | ports)
+    policy = replace(config.policy, guarded_ports=config.policy.guarded_ports | ports, floating=frozenset(config.host.floating))
     if policy.rules != Policy().rules:
         return policy
     managed = Networks(*config.ipvs.networks)

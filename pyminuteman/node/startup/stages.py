@@ -275,6 +275,8 @@ async def start(
     loop.runner.controller.host_ports = ports.reserve
     loop.runner.controller.drains_ports = lambda: parts.configurator.config.host.drain_ports
     parts.status.reporters.append(ports.problems)
+    if interfaces.floating is not None:
+        await interfaces.floating.kept_clients.resume()
     reconcilers: list[Reconciler] = []
     stack.push_async_callback(_announce_if_emptied, cluster, reconcilers)
     nursery = await stack.enter_async_context(open_background())

@@ -39,6 +39,7 @@ def connect_floating(keeper: LanKeeper, status: StatusReader, setup: HostSetup) 
     runner = status.runner
     floating = FloatingAddresses(keeper, runner, setup)
     runner.controller.floating_entries = floating.entries
+    runner.controller.ways_back = floating.kept_clients.ways_back
     status.floating = floating.status
     status.reporters.insert(0, floating.problems)
     return floating

@@ -29,6 +29,7 @@ from pyminuteman.host.floating.forwarding import why_not_forwarding
 from pyminuteman.host.setup import HostSetup
 from pyminuteman.host.trace.outside import Way
 from pyminuteman.ipvs import ServiceKey
+from pyminuteman.node.tasks.kept_clients import KeptClients
 from pyminuteman.node.tasks.lost_connections import LostConnections
 from pyminuteman.vips.table.desired import DesiredState
 
@@ -46,6 +47,7 @@ class FloatingAddresses:
         self._keeper, self._runner, self._setup = keeper, runner, setup
         self._addresses = addresses = setup.settings.floating
         self._peers = {address: Peers() for address in addresses}
+        self.kept_clients = KeptClients(keeper, runner, setup, self._peers)
         self._self_tests, self._firewall = SelfTests(runner.prober.states.own_connections), FirewallWatch()
         self._views: list[View] = []
         self._entries: dict[str, bytes] = {}
@@ -75,7 +77,8 @@ class FloatingAddresses:
         return tuple(view.status() for view in self._views)
 
     def problems(self) -> Iterator[tuple[str, str]]:
-        return (("floating", text) for text in self._problems.values())
+        yield from (("floating", text) for text in self._problems.values())
+        yield from self.kept_clients.problems()
 
     # Running
 
@@ -83,6 +86,7 @@ class FloatingAddresses:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._self_tests.run)
             nursery.start_soon(self._firewall.run)
+            nursery.start_soon(self.kept_clients.run)
             while True:
                 self._review()
                 self._follow_moves(nursery)
@@ -239,6 +243,7 @@ class FloatingAddresses:
             is_ready=address in takeable and not (view.fault or role.is_used_by_other or election.is_cut_off),
             fitness=fitness[segment],
             own_address=segment.lan.own_address,
+            offer=self.kept_clients.offers.get(address),
         )
         blocked = [cause for key, cause in self._firewall.blocked.items() if key.address == address]
         return replace(

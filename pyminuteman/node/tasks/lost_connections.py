@@ -20,6 +20,7 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.kernel_calls.conntrack import delete_flows, find_flows
 from pyminuteman.host.kernel_calls.nfnetlink import Flow, RawEndpoint
 from pyminuteman.host.trace.kernel import route_to
+from pyminuteman.host.way_back.plan import KEPT, MASK
 from pyminuteman.ipvs import Protocol
 from pyminuteman.ipvs.connections import Connection
 
@@ -85,7 +86,8 @@ def _forget(family: int, targets: Collection[RawEndpoint], device: str) -> list[
     def is_lost(flow: Flow) -> bool:
         if flow.server == flow.target:
             return False  # it is routed, and may go on through the new holder
-        if flow.seen_as == flow.client and device_to(flow.server[0]) == device:
+        is_bound_to_us = flow.seen_as != flow.client or flow.mark & MASK == KEPT
+        if not is_bound_to_us and device_to(flow.server[0]) == device:
             return False  # so may one whose server sends its replies to a floating gateway
         return device_to(flow.client[0]) == device
 

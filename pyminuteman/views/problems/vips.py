@@ -29,6 +29,7 @@ _REMEDIES: Final = {
     RefusalReason.NAME: "Set names = true in the source's [[policy.rule]]",
     RefusalReason.NO_NAME: "Choose a name of letters, digits and dashes",
     RefusalReason.PORT: "Add the port to the ports of the source's [[policy.rule]]",
+    RefusalReason.NOT_FLOATING: "Remove that setting, or give the VIP an address of host.floating",
     RefusalReason.QUARANTINED: "Remove the VIP from one of the two, or choose another address or name",
     RefusalReason.DENIED_BACKEND: "Use an address at which other hosts can reach the backend",
     RefusalReason.GUARDED_PORT: "Use another port, or take this one out of policy.guarded_ports",

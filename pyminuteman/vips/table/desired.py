@@ -19,6 +19,7 @@ from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.vips.address_book import AddressBook
+from pyminuteman.vips.choosing.client_addresses import WaysBack
 from pyminuteman.vips.choosing.places import place_inside
 from pyminuteman.vips.choosing.source_health import FailureOrder, order_after, order_at_start
 from pyminuteman.vips.choosing.standing import WELL, Standings
@@ -56,6 +57,7 @@ class DesiredTable:
 
     node = ""
     """This node's id, as claims have it. To be set before the first claim."""
+    _ways_back = WaysBack()
 
     def __init__(self, *, own_addresses: Iterable[str] = (), book: AddressBook | None = None) -> None:
         self.own_addresses = frozenset(own_addresses)
@@ -253,6 +255,13 @@ class DesiredTable:
             self._near = near
             self._dirty.update(*map(self._hosts.vips_on, before ^ self.here))
             self._dirty.update(key for key, vip in self._vips.items() if vip.settings.prefer)
+
+    def set_ways_back(self, ways: WaysBack) -> None:
+        """Set :attr:`Conditions.ways_back`."""
+        if ways != self._ways_back:
+            floating = ways.hosts.keys() | self._ways_back.hosts.keys()
+            self._ways_back = ways
+            self._dirty.update(key for key in self._vips if key.host in floating)
 
     def set_time(self, now: float) -> None:
         """Set the time of the next refresh, in monotonic seconds. Without it, no backend starts slowly."""
@@ -470,6 +479,7 @@ class DesiredTable:
             cache(partial(self._named.empty_families, vips=self._vips, own_addresses=self.own_addresses)),
             self._standings,
             self.claims_on,
+            self._ways_back,
         )
 
     def _note_failures(self, before: VIP, vip: VIP) -> None:

@@ -38,6 +38,7 @@ OF_SETTINGS = {
     "slow_start_seconds": 9.0,
     "prefer": "zone",
     "title": "shop",
+    "client_address": "keep",
 }
 LOCAL = {"container_address", "published_ports", "check"}
 
@@ -67,7 +68,7 @@ def test_a_setting_arrives(name):
 
 
 def test_all_fields_arrive_together():
-    assert_arrives(Backend(**OF_BACKEND), VIPSettings(**OF_SETTINGS))
+    assert_arrives(Backend(**OF_BACKEND), VIPSettings(**OF_SETTINGS | {"client_address": "auto"}))  # "keep" excludes "route"
 
 
 OF_ALL_FIELDS = OF_BACKEND | {"container_address": "172.17.0.2", "published_ports": frozenset({(Protocol.TCP, 81)})}

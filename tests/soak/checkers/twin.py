@@ -48,6 +48,9 @@ def _allowed(settings: Mapping[str, Any]) -> Iterator[str]:
     for address in map(re.escape, floating):  # any host may be the holder
         yield rf"ip eth0 inet6? {address}/"
         yield rf"ip (local )?{address} dev eth0 "
+    if floating:  # the numbers of the other nodes depend on the order in which a host has met them
+        yield r"nft \S+ +minuteman_clients"
+        yield r"ip .*(fwmark 0x[89ab]\w{7}/|table 77\d\d )"
     if settings.get("host.setup") is False:  # the host is left to its operator as it is
         yield "(ip|nft|ip6?tables|sysctl) "
     if settings.get("host.sysctls") is False:  # and so are these

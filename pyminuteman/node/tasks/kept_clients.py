@@ -1,0 +1,264 @@
+"""Lets the servers behind this host's floating addresses see their clients (:mod:`pyminuteman.host.way_back`).
+
+Standbys do all that the holder does, so that a move need not wait for it. The control loop hears of a way back only once the
+kernel has its rule.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import ip_address
+from math import inf
+from random import sample
+from typing import Final, NoReturn
+
+import trio
+
+from pyminuteman._util.strings import abbreviate
+from pyminuteman.addresses import address_family
+from pyminuteman.controller.floating.keeper import LanKeeper
+from pyminuteman.controller.floating.neighbours import Neighbours
+from pyminuteman.controller.floating.peers import Peers
+from pyminuteman.controller.floating.segment import Segment, in_thread
+from pyminuteman.controller.loop import NodeRunner
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.filter.sets import Port
+from pyminuteman.host.kernel_calls.conntrack import delete_flows, find_flows
+from pyminuteman.host.kernel_calls.nfnetlink import Flow
+from pyminuteman.host.setup import HostSetup
+from pyminuteman.host.trace.kernel import route_to
+from pyminuteman.host.way_back import probes, settings
+from pyminuteman.host.way_back.plan import KEPT, MASK, Attachment, Neighbour, Offer, Plan
+from pyminuteman.ipvs import Protocol, ServiceKey
+from pyminuteman.vips.choosing.client_addresses import WaysBack
+from pyminuteman.vips.choosing.places import place_of_backend
+from pyminuteman.vips.table.desired import DesiredState
+
+_REVIEW_SECONDS: Final = 0.25
+_ROUND_SECONDS: Final = 1.0
+"""The time between rounds of probes while none is missed, and between looks at the routes and the settings."""
+_RETRY_SECONDS: Final = 30.0
+"""A failed transaction counts as a change of the firewall, which other parts of the node then read."""
+_NOT_YET: Final = "this node has not written its rules yet"
+_NO_NFTABLES: Final = "this node masquerades without nftables. Install nft, and leave host.masquerade at its default"
+
+
+class KeptClients:
+    """For use in the node's trio loop. ``peers`` are the other nodes of each floating address, which the caller follows.
+
+    Attributes:
+        offers: What this node tells the others, by floating address.
+    """
+
+    def __init__(self, keeper: LanKeeper, runner: NodeRunner, setup: HostSetup, peers: Mapping[str, Peers]) -> None:
+        self._keeper, self._runner, self._setup, self._peers = keeper, runner, setup, peers
+        self._neighbours = Neighbours()
+        self.offers: dict[str, Offer] = {}
+        self._obstacles: dict[str, str] = {}
+        """Why this host answers no probes, by LAN."""
+        self._plan = Plan()
+        self._fault, self._error = _NOT_YET, ""
+        self._ways_back = WaysBack()
+        self._desired: tuple[DesiredState | None, frozenset[str], frozenset[Port]] = None, frozenset(), frozenset()
+        self._has_news = trio.Event()
+
+    def ways_back(self) -> WaysBack:
+        return self._ways_back
+
+    def problems(self) -> Iterator[tuple[str, str]]:
+        if self._error and not self._fault:  # a fault is shown at each backend that it concerns
+            yield "floating", f"servers may not see their clients' addresses: {self._error}"
+        for address in sorted({port.address for port in self._desired[2]}):
+            if old := [peer.name for peer in self._peers[address].running if peer.role.is_ready and peer.role.offer is None]:
+                text = f'{abbreviate(sorted(old))} would masquerade at {address} in spite of client_address = "keep"'
+                yield "floating", f"{text}. Upgrade all nodes of that LAN"
+
+    async def resume(self) -> None:
+        """Go on from what the last run has left, so that a restart takes no backend out. Call it before the loop starts."""
+        if not self._has_nftables():
+            self._fault = _NO_NFTABLES
+        else:
+            with suppress(HostSetupError):  # the first write reports that
+                known, returning = await in_thread(self._setup.way_back.left)
+                self._neighbours = Neighbours(known, returning or ())
+                self._fault = _NOT_YET if returning is None else ""
+        await self._survey()
+        self._tell_loop(self._read_ways())
+
+    async def run(self) -> None:
+        if not self._has_nftables():
+            with suppress(HostSetupError):  # an earlier run may have had it; 'doctor --undo' reports what is left
+                await in_thread(self._setup.way_back.undo)
+            while True:
+                await trio.sleep(_ROUND_SECONDS)
+                await self._survey()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._probe)
+            await self._runner.ready.wait()  # until then, the rules of the last run know more
+            await self._write()
+
+    def _has_nftables(self) -> bool:
+        return self._setup.masquerading_tool() == "nft"
+
+    # This host
+
+    def _attachments(self) -> dict[Segment, Attachment]:
+        found = {}
+        for segment in self._keeper.segments:
+            lan, floating = segment.lan, tuple(sorted(segment.addresses))
+            answers = not self._obstacles.get(floating[0], _NOT_YET)
+            found[segment] = Attachment(floating, lan.device, lan.index, lan.mac, self._keeper.mtu_of(segment), answers)
+        return found
+
+    async def _survey(self) -> None:
+        offers = {}
+        for segment, attachment in self._attachments().items():
+            addresses = self._keeper.addresses_of(segment)
+            source, obstacle = await in_thread(self._ask_host, attachment)
+            self._obstacles[attachment.lan] = obstacle
+            sources = tuple(address for address in addresses if address == source) if source else addresses[:1]
+            if self._fault and self._fault != _NOT_YET:
+                obstacle = f"on its host, {self._fault}"
+            offer = Offer(segment.lan.own_address, self._keeper.senders_of(segment), addresses, sources, obstacle)
+            offers |= dict.fromkeys(attachment.floating, offer)
+        self.offers = offers
+
+    def _ask_host(self, attachment: Attachment) -> tuple[str, str]:
+        """This host's address towards outside clients, if it has a route there, and why it must not send replies back."""
+        outward = route_to(probes.OUTSIDERS[attachment.version][0])
+        source = "" if outward is None else outward.source
+        if not self._has_nftables():
+            return source, _NO_NFTABLES
+        try:
+            has_other_uplink = outward is not None and outward.device != attachment.device
+            if has_other_uplink and ":" not in attachment.lan and (obstacle := settings.why_filtered(attachment.device)):
+                return source, obstacle
+            may_write = self._setup.settings.sysctls and any(others.running for others in self._peers.values())
+            return source, settings.inherit_marks(self._setup.journal, may_write=may_write)
+        except HostSetupError, OSError:  # what cannot be read for a moment has not changed
+            return source, self._obstacles.get(attachment.lan, _NOT_YET)
+
+    # The rules
+
+    async def _write(self) -> NoReturn:
+        look_at = -inf
+        while True:
+            if is_due := trio.current_time() >= look_at:
+                look_at = trio.current_time() + _ROUND_SECONDS
+                await self._survey()
+            plan, ways = self._make_plan(), self._read_ways()
+            if is_due or plan != self._plan:
+                await self._apply(plan)
+            self._tell_loop(replace(ways, fault=self._fault))
+            with trio.move_on_after(_RETRY_SECONDS if self._error and self._fault else _REVIEW_SECONDS):
+                await self._has_news.wait()
+            self._has_news = trio.Event()
+
+    async def _apply(self, plan: Plan) -> None:
+        before = self._plan
+        try:
+            await in_thread(self._setup.way_back.apply, plan)
+        except HostSetupError as error:
+            self._error = f"the rules for the way back cannot be written: {error.reason}"
+            self._fault = self._fault and self._error
+            await self._survey()
+            await trio.sleep(_ROUND_SECONDS)
+            return
+        self._plan, self._fault, self._error = plan, "", ""
+        self._renew_lease()
+        if lost := before.returning - plan.returning:
+            served = [key for key in self._runner.reconcilers[""].served if key.address in self._peers]
+            with suppress(HostSetupError):  # the sweeper of flows reports a kernel that cannot do it
+                await in_thread(_forget_flows, served, lost)
+
+    def _make_plan(self) -> Plan:
+        attachments = tuple(self._attachments().values())
+        for attachment in attachments:
+            for address in attachment.floating:
+                self._neighbours.follow(attachment.lan, self._peers[address].running)
+        self._neighbours.keep_only(self._peers, set(map(str, self._runner.controller.members())))
+        ways = {}
+        for attachment in attachments:
+            ways |= self._neighbours.ways_back(attachment.lan)
+        returning = frozenset(address for address, way in ways.items() if not way.obstacle)
+        returning_udp = frozenset(address for address in returning if ways[address].is_source)
+        return Plan(attachments, self._neighbours.all(), returning, returning_udp, *self._read_vips())
+
+    def _read_vips(self) -> tuple[frozenset[str], frozenset[Port]]:
+        state = self._runner.state
+        if state is not self._desired[0]:
+            containers, insisting = set(), set()
+            for key, resolution in state.resolutions.items():
+                if not isinstance(key.host, str) or key.host not in self._peers:
+                    continue
+                if resolution.vip.settings.keeps_clients:
+                    insisting.add(Port(key.host, key.protocol.name.lower(), key.port))
+                for backend in resolution.vip.backends:
+                    if (place := place_of_backend(resolution.vip, backend, state.own_addresses)) != backend.key:
+                        containers.add(place.address)
+            self._desired = state, frozenset(containers), frozenset(insisting)
+        return self._desired[1:]
+
+    def _read_ways(self) -> WaysBack:
+        hosts = {address: self._neighbours.ways_back(address) for address in self._peers}
+        for attachment in self._attachments().values():
+            hosts |= dict.fromkeys(attachment.floating, hosts[attachment.lan])
+        return WaysBack(hosts, self._fault, self._setup.settings.parts.masquerade)
+
+    def _tell_loop(self, ways: WaysBack) -> None:
+        if ways != self._ways_back:
+            self._ways_back = ways
+            self._runner.wake()
+
+    # The other hosts
+
+    async def _probe(self) -> NoReturn:
+        while True:
+            self._renew_lease()
+            before = self._read_ways()
+            for segment, attachment in self._attachments().items():
+                probed = self._neighbours.on(attachment.lan)
+                if not probed:
+                    continue
+                with suppress(OSError):  # the link is down, which says nothing about the others
+                    answered = await in_thread(_ask_neighbours, attachment, probed)
+                    if answered or not segment.election.is_cut_off:
+                        self._neighbours.note_round(probed, answered)
+            if self._read_ways() != before:
+                self._has_news.set()
+            await trio.sleep(_REVIEW_SECONDS if self._neighbours.are_in_doubt else _ROUND_SECONDS)
+
+    def _renew_lease(self) -> None:
+        if self._error or self._fault:
+            return
+        for version in {attachment.version for attachment in self._attachments().values()}:
+            with suppress(OSError):  # the lease outlasts many rounds
+                probes.renew_lease(version)
+
+
+def _ask_neighbours(attachment: Attachment, neighbours: list[Neighbour]) -> set[bytes]:
+    sources = sample(probes.OUTSIDERS[attachment.version], 3)
+    if route_to(sources[0]) is None:  # then the clients can only be on the LAN
+        sources = list(_made_up_neighbours(attachment, neighbours)) or sources
+    return probes.probe(attachment, [neighbour.offer.macs[0] for neighbour in neighbours], sources)
+
+
+def _made_up_neighbours(attachment: Attachment, neighbours: list[Neighbour]) -> Iterator[str]:
+    """Addresses beside the floating one that no node has. No packet is sent to the machines that may have them."""
+    floating, taken = ip_address(attachment.lan), {address for other in neighbours for address in other.offer.addresses}
+    for bits in range(1, 8):
+        address = str(type(floating)(int(floating) ^ bits))
+        route = route_to(address)
+        if address not in taken and route is not None and route.device == attachment.device:
+            yield address
+
+
+def _forget_flows(services: list[ServiceKey], hosts: frozenset[str]) -> None:
+    """Let the flows to hosts that have lost their way back begin again. An open TCP connection keeps its way."""
+
+    def is_lost(flow: Flow) -> bool:
+        return flow.mark & MASK == KEPT and flow.server[0] in hosts
+
+    for family, protocol in {(address_family(key.address), key.protocol) for key in services if key.protocol is not None}:
+        targets, unanswered = [(key.address, key.port) for key in services], protocol is not Protocol.UDP
+        delete_flows(find_flows(family, protocol, is_lost, targets, unanswered=unanswered), unanswered=unanswered)

@@ -1,0 +1,32 @@
+"""The text of the rules for the way back. tests/kernel/test_kept_clients.py shows that they work."""
+
+from dataclasses import replace
+
+from pyminuteman.host.filter.sets import Port
+from pyminuteman.host.way_back import rules
+from pyminuteman.host.way_back.plan import Attachment, Neighbour, Offer, Plan
+
+IPV4, IPV6 = (Attachment((address,), "eth0", 2, bytes(6), 1500) for address in ("192.0.2.10", "2001:db8::10"))
+OTHER = Neighbour(IPV4.lan, "n2", Offer("192.0.2.2", (b"\2" * 6,), ("192.0.2.2",)), 1)
+PLAN = Plan((IPV4, IPV6), (OTHER,), frozenset(["192.0.2.2"]), insisting=frozenset([Port("2001:db8::10", "tcp", 25)]))
+
+
+def test_a_lone_node_needs_no_rules() -> None:
+    assert (Plan((IPV4,)).is_needed, PLAN.is_needed) == (False, True)
+
+
+def test_a_neighbour_gets_rules_only_on_its_lan_and_with_a_number() -> None:
+    assert OTHER.version == 4
+    assert rules.install(PLAN).count("ether saddr") == 1
+    assert "ether saddr" not in rules.install(replace(PLAN, neighbours=(OTHER._replace(number=0),)))
+
+
+def test_a_host_that_lacks_a_setting_answers_no_probe() -> None:
+    assert rules.install(replace(PLAN, attachments=(IPV4._replace(answers=False), IPV6))).count("goto probe") == 1
+
+
+def test_a_listing_is_read_without_what_traffic_changes() -> None:
+    hosts = {"set": {"name": "tcp_hosts4", "elem": ["192.0.2.2"]}}
+    listing = {"nftables": [{"metainfo": {}}, {"set": {"name": "lease", "elem": [2]}}, hosts]}
+    assert rules.outline(listing) == [hosts]
+    assert rules.returning_in(listing) == PLAN.returning
