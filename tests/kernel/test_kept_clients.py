@@ -69,11 +69,7 @@ class Site:
             ends = [stack.enter_context(self.lan.connect(client, port=port)) for client in CLIENTS for port in (DEFAULT, KEEP)]
             assert all(end.recv(100) for end in ends)
             yield ends
-            try:
-                assert_echo(ends)
-            except OSError as error:
-                error.add_note(self.lan.cluster.log(self.holder)[-3000:])
-                raise
+            assert_echo(ends)
 
     def command(self, node: int, words: str) -> str:
         return self.lan.run(node, f"{sys.executable} -m pyminuteman {words}")
@@ -90,6 +86,8 @@ def started(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     with Lan(tmp_path_factory.mktemp("lan"), 2, ipv6=request.param == 6) as lan, lan.serving([1], SERVER_PORT):
         for node in lan.nodes:
             lan.sysctl(node, "ipv4/conf/all/rp_filter", 1)
+        # So the address never moves to the servers' host, which does not need to forward for them.
+        lan.sysctl(1, "ipv6/conf/all/forwarding" if lan.ipv6 else "ipv4/ip_forward", 0)
         yield Site(lan)
 
 

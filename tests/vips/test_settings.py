@@ -160,6 +160,7 @@ def test_the_manual_describes_it(example):
 @pytest.mark.trio
 async def test_the_api_shows_what_a_program_has_set():
     async with open_node(kernel=FakeKernel()) as node:
-        await node.set_vips([vip_with(FIELDS)])
+        names = [name for name in FIELDS if name != "client_address"]  # that one needs a floating address
+        await node.set_vips([vip_with(names)])
         (shown,) = (await node.backends()).vips
-    assert shown.settings == {example.key: example.plain for example in map(Example, FIELDS)}
+    assert shown.settings == {example.key: example.plain for example in map(Example, names)} | {"client_address": "auto"}

@@ -94,7 +94,10 @@ class KeptClients:
                 await self._survey()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._probe)
-            await self._runner.ready.wait()  # until then, the rules of the last run know more
+            # The rules of the last run know more until this one has its VIPs. A host without any must answer probes before
+            # that, or the address would move to it, as the only node that can use its servers.
+            if not self._fault:
+                await self._runner.ready.wait()
             await self._write()
 
     def _has_nftables(self) -> bool:
