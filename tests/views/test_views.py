@@ -328,6 +328,8 @@ def test_backends_say_why_they_are_out() -> None:
     assert (named["vip"], named["name"], named["claimed_by"]) == (str(NAMED), "foo.marathon", ["two"])
     one, two, three = web["backends"]
     assert one == {
+        "sees": "",
+        "why_masqueraded": "",
         "container": "",
         "container_port": None,
         "name": "",

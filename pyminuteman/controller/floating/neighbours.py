@@ -84,7 +84,7 @@ class Neighbours:
 
     def ways_back(self, lan: str) -> dict[str, WayBack]:
         """By the neighbours' addresses."""
-        ways = {}
+        ways: dict[str, WayBack] = {}
         for _, node, offer, _ in self.on(lan):
             obstacle = "" if (lan, node) in self._misses else offer.obstacle or _SILENT
             ways |= {address: WayBack(obstacle, address in offer.sources) for address in offer.addresses}

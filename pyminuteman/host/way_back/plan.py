@@ -66,7 +66,7 @@ class Attachment(NamedTuple):
 
     floating: tuple[str, ...]
     device: str
-    index: int
+    device_index: int
     mac: bytes
     mtu: int
     answers: bool = True

@@ -141,7 +141,9 @@ def _routes(plan: Plan, version: int, flag: int) -> Iterator[Request]:
     family = _FAMILIES[version]
     for attachment in plan.attachments:
         for neighbour in plan.numbered(attachment) if attachment.version == version else ():
-            way = _number(_RTA_OIF, attachment.index) + attribute(_RTA_GATEWAY, parse_address(neighbour.offer.gateway)[1])
+            way = _number(_RTA_OIF, attachment.device_index) + attribute(
+                _RTA_GATEWAY, parse_address(neighbour.offer.gateway)[1]
+            )
             for mark, table in _tables(neighbour.number, version):
                 mtu = attribute(_RTA_METRICS, _number(_RTAX_MTU, _IPV6_MTU_MIN)) if mark & NARROW else b""
                 yield Request(_NEW_ROUTE, CREATE | flag, _route_body(family, table, _UNICAST) + way + mtu)

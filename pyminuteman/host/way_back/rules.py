@@ -158,8 +158,10 @@ def _for_replies(plan: Plan) -> _Chains:
         for attachment in plan.attachments
         if ":" in attachment.lan
     ]
+    # Conntrack does not say which connection a redirect of IPv6 is about, so the other nodes get none.
+    no_redirects = ["icmpv6 type nd-redirect ip6 daddr @nodes6 drop" for version in plan.versions if _IP[version] == "ip6"]
     return {
-        "output": [f"ct mark & {OURS:#x} != 0 goto sending"],
+        "output": [*no_redirects, f"ct mark & {OURS:#x} != 0 goto sending"],
         "sending": [
             f"{_IS_KEPT} goto holding",
             f"ct mark & {IN_TRANSIT:#x} != 0 goto answer",

@@ -30,7 +30,7 @@ from pyminuteman.host.trace.kernel import route_to
 from pyminuteman.host.way_back import probes, settings
 from pyminuteman.host.way_back.plan import KEPT, MASK, Attachment, Neighbour, Offer, Plan
 from pyminuteman.ipvs import Protocol, ServiceKey
-from pyminuteman.vips.choosing.client_addresses import WaysBack
+from pyminuteman.vips.choosing.client_addresses import WayBack, WaysBack
 from pyminuteman.vips.choosing.places import place_of_backend
 from pyminuteman.vips.table.desired import DesiredState
 
@@ -114,7 +114,7 @@ class KeptClients:
         return found
 
     async def _survey(self) -> None:
-        offers = {}
+        offers: dict[str, Offer] = {}
         for segment, attachment in self._attachments().items():
             addresses = self._keeper.addresses_of(segment)
             source, obstacle = await in_thread(self._ask_host, attachment)
@@ -180,7 +180,7 @@ class KeptClients:
             for address in attachment.floating:
                 self._neighbours.follow(attachment.lan, self._peers[address].running)
         self._neighbours.keep_only(self._peers, set(map(str, self._runner.controller.members())))
-        ways = {}
+        ways: dict[str, WayBack] = {}
         for attachment in attachments:
             ways |= self._neighbours.ways_back(attachment.lan)
         returning = frozenset(address for address, way in ways.items() if not way.obstacle)
