@@ -1,103 +1,36 @@
-"""Servers on the nodes see the addresses of a floating address's clients, whatever happens to their hosts."""
+"""Servers on the nodes see the addresses of a floating address's clients. test_every_change.py changes their hosts."""
 
-import json
 import signal
 import socket
-import sys
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
+from contextlib import contextmanager
 
 import pytest
 
-from tests.support.lan import CLIENTS, DEVICE, Lan, place
+from tests.support.cluster.owned_namespaces import run_lines
+from tests.support.lan import CLIENTS, place
+from tests.support.sites.kept_clients import CONTAINER, DEFAULT, KEEP, PLAIN, SERVER_PORT, TwoNodes, two_nodes
 from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.kernel
 
-DEFAULT, KEEP, PLAIN, CONTAINER = 80, 81, 82, 83
-SERVER_PORT = 8090
-
-
-class Site:
-    """A holder, and a second node that has the servers."""
-
-    def __init__(self, lan: Lan) -> None:
-        self.lan = lan
-        self.holder, self.other = 0, 1
-        self.server = lan.address(self.other)
-        self.family = socket.AF_INET6 if lan.ipv6 else socket.AF_INET
-        self.ip = "ip -6" if lan.ipv6 else "ip"
-        own, plain = place(self.server, SERVER_PORT), place(lan.backends[0], 8080)
-        self.vips = self.vip(DEFAULT, [own]) + self.vip(DEFAULT, [own], protocol="udp") + self.vip(PLAIN, [plain])
-        self.vips += self.vip(KEEP, [own, plain]) + 'client_address = "keep"\n'
-        lan.say(self.vips)
-        for node in lan.nodes:
-            lan.configure(node, f'host.floating = ["{lan.floating}"]')
-        lan.cluster.start([self.holder])
-        lan.until(lambda: lan.answerers() == {self.holder}, "the first node holds the address")
-        lan.cluster.start([self.other])
-
-    def vip(self, port: int, backends: list[str], protocol: str = "tcp") -> str:
-        return f'[[vip]]\nlisten = "{protocol}://{place(self.lan.floating, port)}"\nbackend = {json.dumps(backends)}\n'
-
-    def seen(self, client: str | int, port: int = DEFAULT) -> list[str]:
-        return self.lan.greeting(client, port=port, seconds=2)[1:]
-
-    def wait_until_kept(self, ports: tuple[int, ...] = (DEFAULT, KEEP)) -> None:
-        for port in ports:
-            self.lan.until(
-                lambda port=port: self.seen("far", port) == [self.lan.address("far")], f"port {port} keeps addresses"
-            )
-
-    def wait_until_masqueraded(self) -> None:
-        self.lan.until(lambda: self.seen("far") == [self.lan.address(self.holder)], "the default masquerades")
-        self.lan.until(lambda: self.rows(KEEP)[self.server]["cause"] == "masqueraded", "keep leaves the server out")
-        assert self.seen("far", KEEP) == []
-
-    def rows(self, port: int) -> dict[str, dict]:
-        vips = self.lan.cluster.ask(self.holder, "/v1/backends")["vips"]
-        return {
-            row["address"]: row for vip in vips if (vip["protocol"], vip["port"]) == ("tcp", port) for row in vip["backends"]
-        }
-
-    @contextmanager
-    def open_connections(self) -> Iterator[list[socket.socket]]:
-        """They must survive the block."""
-        with ExitStack() as stack:
-            ends = [stack.enter_context(self.lan.connect(client, port=port)) for client in CLIENTS for port in (DEFAULT, KEEP)]
-            assert all(end.recv(100) for end in ends)
-            yield ends
-            assert_echo(ends)
-
-    def command(self, node: int, words: str) -> str:
-        return self.lan.run(node, f"{sys.executable} -m pyminuteman {words}")
-
-
-def assert_echo(ends: list[socket.socket]) -> None:
-    for end in ends:
-        end.sendall(b"?")
-        assert end.recv(1) == b"?"
+PUBLISHED_PORT = 8091
 
 
 @pytest.fixture(scope="module", params=[4, 6], ids=["ipv4", "ipv6"])
-def started(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with Lan(tmp_path_factory.mktemp("lan"), 2, ipv6=request.param == 6) as lan, lan.serving([1], SERVER_PORT):
-        for node in lan.nodes:
-            lan.sysctl(node, "ipv4/conf/all/rp_filter", 1)
-        # So the address never moves to the servers' host, which does not need to forward for them.
-        lan.sysctl(1, "ipv6/conf/all/forwarding" if lan.ipv6 else "ipv4/ip_forward", 0)
-        yield Site(lan)
+def started(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoNodes]:
+    with two_nodes(tmp_path_factory.mktemp("lan"), ipv6=request.param == 6) as site:
+        yield site
 
 
 @pytest.fixture
-def site(started: Site) -> Site:
-    started.wait_until_kept()
+def site(started: TwoNodes) -> TwoNodes:
+    started.wait_until_ready()
     return started
 
 
-def test_each_server_sees_what_the_status_says(site: Site) -> None:
+def test_each_server_sees_what_the_status_says(site: TwoNodes) -> None:
     lan = site.lan
     for client in (*CLIENTS, "router"):
         assert [site.seen(client, port) for port in (DEFAULT, KEEP, KEEP)] == 3 * [[lan.address(client)]]
@@ -109,7 +42,7 @@ def test_each_server_sees_what_the_status_says(site: Site) -> None:
     assert "no node of 0.12.0 or later" in str(lan.status(site.holder)["problems"])
 
 
-def test_datagrams_keep_their_source_and_pass_a_small_mtu(site: Site) -> None:
+def test_datagrams_keep_their_source_and_pass_a_small_mtu(site: TwoNodes) -> None:
     lan, route = site.lan, f"{site.lan.address('far')} dev wan"
     with lan.inside(site.other):
         server = socket.socket(site.family, socket.SOCK_DGRAM)
@@ -139,7 +72,7 @@ def test_datagrams_keep_their_source_and_pass_a_small_mtu(site: Site) -> None:
             assert connection.makefile("rb").read(20_000) == bytes(20_000)
 
 
-def test_a_connection_that_the_holder_only_routes_keeps_its_way(site: Site) -> None:
+def test_a_connection_that_the_holder_only_routes_keeps_its_way(site: TwoNodes) -> None:
     lan, route = site.lan, f"{site.server} via {site.lan.address(site.holder)}"
     wall = f"table inet wall {{ chain c {{ type filter hook forward priority 0; ct original proto-dst {SERVER_PORT} "
     wall = wall.replace("ct original", "meta l4proto tcp ct direction reply ct original") + "drop; }; }"
@@ -150,25 +83,7 @@ def test_a_connection_that_the_holder_only_routes_keeps_its_way(site: Site) -> N
         assert lan.greeting("far", site.server, SERVER_PORT, PATIENCE_SECONDS)[1:] == [lan.address("far")]
 
 
-def test_a_reload_of_the_firewall_and_a_new_vpn_break_nothing(site: Site, tmp_path: Path) -> None:
-    lan = site.lan
-    # A strict filter would drop all outside clients of a host whose default route is a tunnel.
-    loose, strict = (f"sysctl -w net.ipv4.conf.all.rp_filter={value}; " for value in (0, 1))
-    vpn = f"{loose}{site.ip} route add blackhole default table 51820; {site.ip} rule add not fwmark 51820 table 51820; "
-    vpn += f"{site.ip} rule add table main suppress_prefixlength 0"
-    no_vpn = f"{strict}{site.ip} rule del table 51820; {site.ip} rule del table main suppress_prefixlength 0"
-    with site.open_connections() as ends:
-        lan.run(
-            site.other, f"nft list ruleset > {tmp_path}/saved; nft flush ruleset; nft -f {tmp_path}/saved; nft flush ruleset"
-        )
-        assert_echo(ends)
-        site.wait_until_kept()
-        with lan.changed(site.other, vpn, no_vpn):
-            lan.until(lambda: "fwmark 0x80000000" in lan.run(site.other, f"{site.ip} rule").splitlines()[1], "our rules lead")
-            assert_echo(ends)
-
-
-def test_a_stopped_daemon_changes_nothing_until_its_host_loses_the_rules(site: Site) -> None:
+def test_a_stopped_daemon_changes_nothing_until_its_host_loses_the_rules(site: TwoNodes) -> None:
     lan = site.lan
     with site.open_connections():
         lan.stop(site.other, signal.SIGKILL)
@@ -180,7 +95,7 @@ def test_a_stopped_daemon_changes_nothing_until_its_host_loses_the_rules(site: S
         site.wait_until_kept()
 
 
-def test_a_switch_that_drops_foreign_sources_is_noticed(site: Site) -> None:
+def test_a_switch_that_drops_foreign_sources_is_noticed(site: TwoNodes) -> None:
     lan, (protocol, match) = site.lan, ("ipv6", "ip6") if site.lan.ipv6 else ("ip", "ip")
     port, outside = (
         f"dev port-{site.other}",
@@ -193,16 +108,52 @@ def test_a_switch_that_drops_foreign_sources_is_noticed(site: Site) -> None:
         site.wait_until_masqueraded()
 
 
-def test_the_holder_may_get_another_mac_address(site: Site) -> None:
-    lan = site.lan
-    with site.open_connections():
-        lan.ip(site.holder, f"link set {DEVICE} address {lan.new_mac(site.holder)}")
-        for host in ("router", "near", "servers", site.other):
-            lan.ip(host, f"neighbour flush dev {DEVICE}")
-        site.wait_until_kept()
+@contextmanager
+def published_container(site: TwoNodes, node: int, number: int) -> Iterator[None]:
+    """Its port is published as by Docker: with a rule, and with a proxy, for which a server of the host stands."""
+    lan, family = site.lan, "ip6" if site.lan.ipv6 else "ip"
+    inside, gateway = (f"fd17::{last}" if lan.ipv6 else f"172.17.0.{last}" for last in (number, 1))
+    name, hooks = f"box{node}-{number}", ("prerouting", "output")
+    run_lines([f"netns add {lan.namespace(name)}"])
+    link = f"link add docker0 up type veth peer name eth0 netns {lan.namespace(name)}"
+    lan.ip(node, link, f"address add {lan.with_prefix(gateway)} dev docker0")
+    lan.ip(name, f"address add {lan.with_prefix(inside)} dev eth0", "link set eth0 up", f"route add default via {gateway}")
+    rule = f"fib daddr type local tcp dport {PUBLISHED_PORT} dnat to {place(inside, 80)}"
+    chains = "".join(f"chain {hook} {{ type nat hook {hook} priority -100; {rule}; }}; " for hook in hooks)
+    engine = f"nft 'table {family} engine {{ {chains} }}'", f"nft delete table {family} engine; ip link delete docker0"
+    with lan.serving([name], 80), lan.serving([node], PUBLISHED_PORT), lan.changed(node, *engine):
+        yield
 
 
-def test_a_cut_resets_both_ends(site: Site) -> None:
+def test_the_holders_container_sees_the_client_behind_a_published_port(site: TwoNodes) -> None:
+    lan, client = site.lan, site.lan.address("far")
+
+    def own_server() -> list[str]:
+        return lan.greeting(site.holder, port=CONTAINER)[:1]
+
+    # The check's port is one of the host.
+    check = f'check = {{ kind = "tcp", port = {PUBLISHED_PORT + 1} }}\nwhen_all_fail = "refuse"\n'
+    lan.say(site.vips + site.vip(CONTAINER, [place(lan.address(site.holder), PUBLISHED_PORT)]) + check)
+    try:
+        with lan.serving([site.holder], PUBLISHED_PORT + 1):
+            for number in (2, 3):  # the second one has another address
+                with published_container(site, site.holder, number):
+                    wanted = [f"box{site.holder}-{number}", client]
+                    lan.until(lambda wanted=wanted: lan.greeting("far", port=CONTAINER) == wanted, "it sees the client")
+                    time.sleep(8)
+                    assert lan.greeting("far", port=CONTAINER) == wanted
+                    assert [(row["sees"], row["state"]) for row in site.rows(CONTAINER).values()] == [("client", "in")]
+            with published_container(site, site.holder, 4):
+                lan.until(lambda: own_server() == [f"box{site.holder}-4"], "the holder's programs reach it")
+                lan.stop(site.holder)
+                served_by = own_server()
+                lan.cluster.start([site.holder])
+                assert served_by == [str(site.holder)], "without a daemon, only the proxy can follow the container"
+    finally:
+        lan.say(site.vips)
+
+
+def test_a_cut_resets_both_ends(site: TwoNodes) -> None:
     lan = site.lan
     with lan.connect("far") as client:
         assert client.recv(100)
@@ -217,7 +168,7 @@ def test_a_cut_resets_both_ends(site: Site) -> None:
             lan.cluster.post(site.holder, "/v1/undrain", order)
 
 
-def test_doctor_takes_everything_back(site: Site) -> None:
+def test_doctor_takes_everything_back(site: TwoNodes) -> None:
     lan = site.lan
     lan.stop(site.other)
     try:

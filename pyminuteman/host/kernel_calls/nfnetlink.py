@@ -204,16 +204,15 @@ def get_flow(flow: Flow) -> bytes:
     return _request_about(flow, _CT_GET)
 
 
-def get_connection(client: RawEndpoint, target: RawEndpoint) -> bytes:
-    """Encode a request for the entry of a TCP connection."""
-    return request(
-        CONNTRACK | _CT_GET, _tcp_tuple(_ORIGINAL, client, target), flags=ACKNOWLEDGE, family=address_family(target[0])
-    )
+def get_connection(client: RawEndpoint, target: RawEndpoint, protocol: int = _TCP) -> bytes:
+    """Encode a request for the entry of a connection."""
+    body = _tuple_of(_ORIGINAL, client, target, protocol)
+    return request(CONNTRACK | _CT_GET, body, flags=ACKNOWLEDGE, family=address_family(target[0]))
 
 
 def delete_connection(source: RawEndpoint, target: RawEndpoint) -> bytes:
     """Encode a request that deletes the entry which :func:`get_connection` finds."""
-    body = _tcp_tuple(_ORIGINAL, source, target)
+    body = _tuple_of(_ORIGINAL, source, target)
     return request(CONNTRACK | _CT_DELETE, body, flags=ACKNOWLEDGE, family=address_family(target[0]))
 
 
@@ -222,7 +221,7 @@ def add_translation(client: RawEndpoint, target: RawEndpoint, seen_as: RawEndpoi
 
     The kernel answers EEXIST if either direction has an entry already (ctnetlink_create_conntrack).
     """
-    body = _tcp_tuple(_ORIGINAL, client, target) + _tcp_tuple(_REPLY, target, client)
+    body = _tuple_of(_ORIGINAL, client, target) + _tuple_of(_REPLY, target, client)
     body += _translation(_SOURCE_TRANSLATION, seen_as) + _translation(_DESTINATION_TRANSLATION, server)
     body += _life(seconds, _CONFIRMED | _FIXED_TIMEOUT)
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(server[0]))
@@ -235,7 +234,7 @@ def add_redirection(source: RawEndpoint, decoy: RawEndpoint, target: RawEndpoint
     (nf_nat_packet in net/netfilter/nf_nat_core.c). Its time and EEXIST are as for :func:`add_translation`.
     """
     status = _CONFIRMED | _FIXED_TIMEOUT | _SEEN_REPLY | _ASSURED
-    body = _tcp_tuple(_ORIGINAL, source, decoy) + _tcp_tuple(_REPLY, decoy, decoy)
+    body = _tuple_of(_ORIGINAL, source, decoy) + _tuple_of(_REPLY, decoy, decoy)
     body += _translation(_DESTINATION_TRANSLATION, target)
     body += _life(seconds, status)
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(target[0]))
@@ -247,7 +246,7 @@ def add_ended(client: RawEndpoint, target: RawEndpoint, seconds: int) -> bytes:
     A segment with any sequence number belongs to it, a reset moves it to CLOSE, and a SYN replaces it
     (nf_conntrack_tcp_packet in net/netfilter/nf_conntrack_proto_tcp.c).
     """
-    body = _tcp_tuple(_ORIGINAL, client, target) + _tcp_tuple(_REPLY, target, client)
+    body = _tuple_of(_ORIGINAL, client, target) + _tuple_of(_REPLY, target, client)
     body += _life(seconds, _CONFIRMED | _SEEN_REPLY | _ASSURED)
     body += _tcp_details(IN_TIME_WAIT, _HAS_SENT_FIN | _PICKED_UP)
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE | _CREATE_NEW, family=address_family(target[0]))
@@ -257,7 +256,7 @@ def set_replaceable(client: RawEndpoint, target: RawEndpoint, *, is_replaceable:
     """Encode a request that says whether a SYN replaces the entry of :func:`add_ended`, or passes and leaves it as it is."""
     # The server's SYN passes only in TIME_WAIT. In CLOSE it is invalid.
     details = _tcp_details(b"", _HAS_SENT_FIN | _PICKED_UP) if is_replaceable else _tcp_details(IN_TIME_WAIT, _PICKED_UP)
-    body = _tcp_tuple(_ORIGINAL, client, target) + details
+    body = _tuple_of(_ORIGINAL, client, target) + details
     return request(CONNTRACK | _CT_NEW, body, flags=ACKNOWLEDGE, family=address_family(target[0]))
 
 
@@ -285,16 +284,16 @@ def _translation_form(kind: int, family: int) -> bytes:
     return _form(attribute(kind | NESTED, attribute(lowest_address, _ANY_ADDRESS[family]) + ports), family)
 
 
-def _tcp_tuple(direction: int, sender: RawEndpoint, receiver: RawEndpoint) -> bytes:
+def _tuple_of(direction: int, sender: RawEndpoint, receiver: RawEndpoint, protocol: int = _TCP) -> bytes:
     (family, source), (_, destination) = parse_address(sender[0]), parse_address(receiver[0])
-    return _tuple_form(direction, family) % (source, destination, sender[1].to_bytes(2), receiver[1].to_bytes(2))
+    return _tuple_form(direction, family, protocol) % (source, destination, sender[1].to_bytes(2), receiver[1].to_bytes(2))
 
 
 @cache
-def _tuple_form(direction: int, family: int) -> bytes:
+def _tuple_form(direction: int, family: int, protocol: int) -> bytes:
     first = 1 if family == IPV4 else 3
     addresses = attribute(first, _ANY_ADDRESS[family]) + attribute(first + 1, _ANY_ADDRESS[family])
-    ports = attribute(1, bytes((_TCP,))) + attribute(2, _ANY_PORT) + attribute(3, _ANY_PORT)
+    ports = attribute(1, bytes((protocol,))) + attribute(2, _ANY_PORT) + attribute(3, _ANY_PORT)
     parts = attribute(_TUPLE_IP | NESTED, addresses) + attribute(_TUPLE_PROTOCOL | NESTED, ports)
     return _form(attribute(direction | NESTED, parts), family)
 

@@ -15,12 +15,13 @@ from typing import Final, NamedTuple
 from pyminuteman.addresses import Endpoint, format_address, parse_address
 from pyminuteman.host.filter.tool import IPTables, Nft
 from pyminuteman.host.kernel_calls import nfnetlink
-from pyminuteman.host.kernel_calls.netlink import ACKNOWLEDGE, DUMP, NESTED, NETFILTER, attribute, attributes, request
+from pyminuteman.host.kernel_calls.conntrack import open_netfilter
+from pyminuteman.host.kernel_calls.netlink import ACKNOWLEDGE, DUMP, NETFILTER, ask, attribute, attributes, request
 from pyminuteman.host.trace import iptables_save, nft_listing
 from pyminuteman.host.trace.legs import LOOPBACK
 from pyminuteman.host.trace.rules import Table
 
-_GET_ADDRESS, _GET_ROUTE, _GET_FLOW = 22, 26, nfnetlink.CONNTRACK | 1
+_GET_ADDRESS, _GET_ROUTE = 22, 26
 _DESTINATION, _DEVICE, _SOURCE = 1, 4, 7
 _LOCAL_ROUTE: Final = 2
 
@@ -63,17 +64,14 @@ def translated_port(protocol: int, client: Endpoint, target: Endpoint) -> int | 
 
     An entry is there only if the first packet has passed all hooks (nf_confirm in net/netfilter/nf_conntrack_proto.c).
     """
-    (family, source), (_, destination) = parse_address(client.address), parse_address(target.address)
-    first = 1 if family == socket.AF_INET else 3
-    addresses = attribute(first, source) + attribute(first + 1, destination)
-    ports = attribute(1, bytes((protocol,))) + attribute(2, client.port.to_bytes(2)) + attribute(3, target.port.to_bytes(2))
-    original = attribute(1 | NESTED, attribute(1 | NESTED, addresses) + attribute(2 | NESTED, ports))
+    question = nfnetlink.get_connection((client.address, client.port), (target.address, target.port), protocol)
     try:
-        (answer,) = request(_GET_FLOW, ACKNOWLEDGE, struct.pack("B3x", family) + original, protocol=NETFILTER)
+        with open_netfilter(None) as netfilter:
+            (answer,) = ask(netfilter, question)
     except OSError:
         return None
-    reply = attributes(nfnetlink.attributes_of_message(answer)[2])
-    return int.from_bytes(attributes(reply[2])[3])
+    flow = nfnetlink.flow_of(nfnetlink.attributes_of_message(answer))
+    return None if flow is None or flow.seen_as is None else flow.seen_as[1]
 
 
 def firewall(version: int) -> tuple[list[Table], list[str]]:

@@ -7,5 +7,5 @@
 4. A node does the first only for hosts that have answered a probe in the same way.
 
 - ``plan`` says what the kernel should have. ``step`` writes its ``rules`` and ``routes``, and takes them back.
-- ``probes`` asks the other hosts, and ``settings`` finds what this host lacks.
+- ``probes`` asks the other hosts, and ``settings`` finds what this host lacks. ``published`` finds its containers.
 """

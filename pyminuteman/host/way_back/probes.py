@@ -5,7 +5,6 @@ MAC address, but to the IP address of all hosts. No kernel answers or forwards t
 our rules stays silent. With them, it answers with an ICMP error that takes the way of a reply, and has a TTL of 1.
 """
 
-import ctypes
 import os
 import socket
 import struct
@@ -17,6 +16,7 @@ from typing import Final
 
 from pyminuteman._util.checksum import with_checksum
 from pyminuteman.addresses import parse_address
+from pyminuteman.host.kernel_calls.socket_filter import attach_filter
 from pyminuteman.host.way_back.plan import KEPT, PROBE_PORT, SIGN, Attachment
 
 OUTSIDERS: Final = {
@@ -29,7 +29,6 @@ _ETHERNET_TYPE: Final = {4: 0x0800, 6: 0x86DD}
 _TTL_AT: Final = {4: 8, 6: 7}
 _EVERYBODY: Final = {4: "255.255.255.255", 6: "ff02::1"}
 _TOKEN_BYTES: Final = 8
-_SO_ATTACH_FILTER: Final = 26
 
 
 def probe(attachment: Attachment, macs: Collection[bytes], sources: Collection[str]) -> set[bytes]:
@@ -52,8 +51,7 @@ def probe(attachment: Attachment, macs: Collection[bytes], sources: Collection[s
 def _accept_only_answers(wire: socket.socket, version: int) -> None:
     # Load the TTL; keep the packet if that is 1, and otherwise drop it (Documentation/networking/filter.rst).
     program = (0x30, 0, 0, _TTL_AT[version]), (0x15, 0, 1, 1), (0x06, 0, 0, 256), (0x06, 0, 0, 0)
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *line) for line in program))
-    wire.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(program), ctypes.addressof(code)))
+    attach_filter(wire, program)
 
 
 def _answers(wire: socket.socket, until: float) -> Iterator[bytes]:

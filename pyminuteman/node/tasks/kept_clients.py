@@ -30,7 +30,8 @@ from pyminuteman.host.trace.kernel import route_to
 from pyminuteman.host.way_back import probes, settings
 from pyminuteman.host.way_back.plan import KEPT, MASK, Attachment, Neighbour, Offer, Plan
 from pyminuteman.ipvs import Protocol, ServiceKey
-from pyminuteman.vips.choosing.client_addresses import WayBack, WaysBack
+from pyminuteman.node.tasks.published_ports import PublishedPorts
+from pyminuteman.vips.choosing.client_addresses import Containers, WayBack, WaysBack
 from pyminuteman.vips.choosing.places import place_of_backend
 from pyminuteman.vips.table.desired import DesiredState
 
@@ -39,6 +40,7 @@ _ROUND_SECONDS: Final = 1.0
 """The time between rounds of probes while none is missed, and between looks at the routes and the settings."""
 _RETRY_SECONDS: Final = 30.0
 """A failed transaction counts as a change of the firewall, which other parts of the node then read."""
+_STOP_SECONDS: Final = 3.0
 _NOT_YET: Final = "this node has not written its rules yet"
 _NO_NFTABLES: Final = "this node masquerades without nftables. Install nft, and leave host.masquerade at its default"
 
@@ -61,9 +63,24 @@ class KeptClients:
         self._ways_back = WaysBack()
         self._desired: tuple[DesiredState | None, frozenset[str], frozenset[Port]] = None, frozenset(), frozenset()
         self._has_news = trio.Event()
+        self._published = PublishedPorts(keeper, runner.parts.builder.table, peers)
+        self._containers: Containers = {}
+        """Those that the control loop knows."""
 
     def ways_back(self) -> WaysBack:
-        return self._ways_back
+        """For the control loop."""
+        self._containers = self._read_containers()
+        return replace(self._ways_back, containers=self._containers)
+
+    def _read_containers(self) -> Containers:
+        return self._published.containers() if self._has_nftables() else {}
+
+    async def stop(self) -> None:
+        """Call it at the daemon's end, while the control loop still runs."""
+        self._published.is_stopping = True
+        if self._read_containers() != self._containers:
+            with trio.move_on_after(_STOP_SECONDS, shield=True):
+                await self._runner.wait_applied()
 
     def problems(self) -> Iterator[tuple[str, str]]:
         if self._error and not self._fault:  # a fault is shown at each backend that it concerns
@@ -209,7 +226,7 @@ class KeptClients:
         return WaysBack(hosts, self._fault, self._setup.settings.parts.masquerade)
 
     def _tell_loop(self, ways: WaysBack) -> None:
-        if ways != self._ways_back:
+        if ways != self._ways_back or self._read_containers() != self._containers:
             self._ways_back = ways
             self._runner.wake()
 

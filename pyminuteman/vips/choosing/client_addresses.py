@@ -4,17 +4,39 @@
 """
 
 from collections.abc import Container, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.choosing.places import place_of_backend
-from pyminuteman.vips.model import VIP, Backend
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 _NO_NODE: Final = "no node of 0.12.0 or later with this floating address has the backend's address on that LAN"
 _OTHER_SOURCE: Final = "a UDP server that listens on all addresses would answer outside clients from another address"
 _SCTP: Final = 'SCTP is masqueraded unless the VIP has client_address = "keep"'
+
+type Containers = Mapping[VIPKey, Mapping[BackendKey, BackendKey]]
+"""The endpoints inside the containers to which ports of this host lead."""
+
+
+def may_be_published(vip: VIP, backend: Backend, here: Container[str]) -> bool:
+    """Whether only the kernel can say if a backend is a container of this host."""
+    if vip.settings.forward is not ForwardingMethod.MASQUERADE:
+        return False
+    return backend.address in here and (backend.local is None or backend.is_found_inside)
+
+
+def with_containers(vip: VIP, inside: Mapping[BackendKey, BackendKey]) -> VIP:
+    """The VIP as if its source had given these backends ``local``."""
+    if not inside:
+        return vip
+    return vip.with_backends(
+        replace(backend, agent=backend.agent or backend.address, local=inside[backend.key], is_found_inside=True)
+        if backend.key in inside and backend.local is None
+        else backend
+        for backend in vip.backends
+    )
 
 
 class WayBack(NamedTuple):
@@ -42,6 +64,7 @@ class WaysBack:
     hosts: Mapping[str, Mapping[str, WayBack]] = field(default_factory=dict)
     fault: str = ""
     masquerades: bool = True
+    containers: Containers = field(default_factory=dict)
 
     def obstacle(self, vip: VIP, backend: Backend, here: Container[str]) -> str:
         """Why a backend would see this host's address in place of its client's; empty if it would not."""

@@ -19,7 +19,7 @@ from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.choosing.client_addresses import WaysBack
+from pyminuteman.vips.choosing.client_addresses import WaysBack, with_containers
 from pyminuteman.vips.choosing.places import place_inside
 from pyminuteman.vips.choosing.source_health import FailureOrder, order_after, order_at_start
 from pyminuteman.vips.choosing.standing import WELL, Standings
@@ -156,7 +156,7 @@ class DesiredTable:
         self._note_change(key)
         vip, conflicts = join(with_latest_places(self._claims[key], self.node)) if key in self._claims else (None, ())
         if vip is not None:
-            vip = _with_hosts(vip, self._host_addresses)
+            vip = with_containers(_with_hosts(vip, self._host_addresses), self._ways_back.containers.get(key, {}))
         if vip is None or key in self._to_hold:
             vip, self._held[key] = with_held(vip, _with_hosts(self._to_hold[key], self._host_addresses))
             self._slow_starts.note_warm(key, self._held[key].keys)
@@ -258,10 +258,14 @@ class DesiredTable:
 
     def set_ways_back(self, ways: WaysBack) -> None:
         """Set :attr:`Conditions.ways_back`."""
-        if ways != self._ways_back:
-            floating = ways.hosts.keys() | self._ways_back.hosts.keys()
-            self._ways_back = ways
-            self._dirty.update(key for key in self._vips if key.host in floating)
+        before, self._ways_back = self._ways_back, ways
+        if ways == before:
+            return
+        floating = ways.hosts.keys() | before.hosts.keys()
+        for key in [key for key in self._vips if key.host in floating]:
+            self._dirty.add(key)
+            if ways.containers.get(key) != before.containers.get(key):
+                self._update(key)
 
     def set_time(self, now: float) -> None:
         """Set the time of the next refresh, in monotonic seconds. Without it, no backend starts slowly."""

@@ -40,7 +40,7 @@ OF_SETTINGS = {
     "title": "shop",
     "client_address": "keep",
 }
-LOCAL = {"container_address", "published_ports", "check"}
+LOCAL = {"container_address", "published_ports", "is_found_inside", "check"}
 
 
 def shared(kind):
@@ -71,7 +71,11 @@ def test_all_fields_arrive_together():
     assert_arrives(Backend(**OF_BACKEND), VIPSettings(**OF_SETTINGS | {"client_address": "auto"}))  # "keep" excludes "route"
 
 
-OF_ALL_FIELDS = OF_BACKEND | {"container_address": "172.17.0.2", "published_ports": frozenset({(Protocol.TCP, 81)})}
+OF_ALL_FIELDS = OF_BACKEND | {
+    "container_address": "172.17.0.2",
+    "published_ports": frozenset({(Protocol.TCP, 81)}),
+    "is_found_inside": False,  # no claim has it
+}
 
 
 def some_claim(dice):

@@ -53,6 +53,8 @@ def with_container(backend: Backend, vip: VIP) -> Backend:
 
     The store has only ``local``. A container without IPv6 lacks that on its IPv6 backend, but has it on the IPv4 one.
     """
+    if backend.is_found_inside:
+        return backend
     if backend.local is not None:
         return replace(backend, container_address=backend.local.address)
     if backend.family == IPV4:
