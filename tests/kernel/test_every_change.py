@@ -8,15 +8,17 @@ import re
 import signal
 import socket
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from pyminuteman.host.tools import find
+from tests.support.lan import DEVICE
 from tests.support.sites.every_change import HOST, Change, Kind, Lane, Site, answers
+from tests.support.sites.kept_clients import TwoNodes, assert_echo, two_nodes
 
 _FOLLOW_SECONDS = 4.5
 """Open UDP flows move after 3 s."""
@@ -292,3 +294,110 @@ def test_a_connected_udp_socket_keeps_a_source_that_still_works(tmp_path):
 def test_the_manual_states_each_limit(limit: Limit) -> None:
     text = (Path(__file__).parents[2] / "docs" / limit.page).read_text()
     assert limit.words in re.sub(r"\s+", " ", text)
+
+
+# Behind a floating address, where the server's host sends the replies back
+
+
+HostChange = Callable[[TwoNodes, int], AbstractContextManager[None]]
+
+
+def daemon_ends(number: int) -> HostChange:
+    @contextmanager
+    def change(site: TwoNodes, node: int) -> Iterator[None]:
+        site.lan.stop(node, number)
+        time.sleep(15)
+        try:
+            yield
+        finally:
+            site.lan.cluster.start([node])
+
+    return change
+
+
+@contextmanager
+def daemon_restarts(site: TwoNodes, node: int) -> Iterator[None]:
+    site.lan.stop(node)
+    site.lan.cluster.start([node])
+    yield
+
+
+@contextmanager
+def firewall_reloads(site: TwoNodes, node: int) -> Iterator[None]:
+    saved = site.lan.cluster.directory(node) / "saved.nft"
+    site.lan.run(node, f"nft list ruleset > {saved}; nft flush ruleset; nft -f {saved}; nft flush ruleset")
+    yield
+
+
+@contextmanager
+def vpn_comes(site: TwoNodes, node: int) -> Iterator[None]:
+    """With the rules of wg-quick. A strict filter would drop all outside clients of a host whose default route is a tunnel."""
+    lan, rules = site.lan, ("not fwmark 51820 table 51820", "table main suppress_prefixlength 0")
+    loose, strict = (f"sysctl -w net.ipv4.conf.all.rp_filter={value}" for value in (0, 1))
+    up = [loose, f"{site.ip} route replace blackhole default table 51820", *(f"{site.ip} rule add {rule}" for rule in rules)]
+    with lan.changed(node, "; ".join(up), "; ".join([strict, *(f"{site.ip} rule del {rule}" for rule in rules)])):
+        lan.until(lambda: "fwmark 0x80000000" in lan.run(node, f"{site.ip} rule").splitlines()[1], "our rules lead")
+        yield
+
+
+def _forget_neighbours(site: TwoNodes) -> None:
+    for host in ("router", "near", "servers", *site.lan.nodes):
+        site.lan.ip(host, "neighbour flush all")
+
+
+@contextmanager
+def mac_changes(site: TwoNodes, node: int) -> Iterator[None]:
+    site.lan.ip(node, f"link set {DEVICE} address {site.lan.new_mac(node)}")
+    _forget_neighbours(site)
+    yield
+
+
+def lan_moves_to(kind: str) -> HostChange:
+    @contextmanager
+    def change(site: TwoNodes, node: int) -> Iterator[None]:
+        lan = site.lan
+        if lan.run(node, f"ip link add upper type {kind} 2>/dev/null || echo none"):
+            pytest.skip(f"this kernel has no {kind}")
+        enslave = f"address flush dev {DEVICE}", f"link set {DEVICE} down", f"link set {DEVICE} master upper up"
+        lan.ip(node, *enslave, *lan.attachment(node, "upper"))
+        _forget_neighbours(site)
+        try:
+            lan.until(lambda: "dev upper" in lan.run(node, f"{site.ip} route show table 7701"), "the way back has followed")
+            yield
+        finally:
+            lan.ip(node, "link delete upper", *lan.attachment(node))
+            _forget_neighbours(site)
+            lan.until(lambda: f"dev {DEVICE}" in lan.run(node, f"{site.ip} route show table 7701"), "the way back has followed")
+
+    return change
+
+
+HOLDER, SERVERS_HOST = 0, 1
+HOST_CHANGES: dict[str, tuple[int, HostChange]] = {
+    "servers-daemon-stops": (SERVERS_HOST, daemon_ends(signal.SIGTERM)),
+    "servers-daemon-is-killed": (SERVERS_HOST, daemon_ends(signal.SIGKILL)),
+    "servers-daemon-restarts": (SERVERS_HOST, daemon_restarts),
+    "holders-daemon-restarts": (HOLDER, daemon_restarts),
+    "servers-firewall-reloads": (SERVERS_HOST, firewall_reloads),
+    "servers-vpn-comes": (SERVERS_HOST, vpn_comes),
+    "servers-mac-changes": (SERVERS_HOST, mac_changes),
+    "holders-mac-changes": (HOLDER, mac_changes),
+    "servers-lan-moves-to-a-bridge": (SERVERS_HOST, lan_moves_to("bridge")),
+    "servers-lan-moves-to-a-bond": (SERVERS_HOST, lan_moves_to("bond")),
+}
+
+
+@pytest.fixture(scope="module", params=[4, 6], ids=["ipv4", "ipv6"])
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoNodes]:
+    with two_nodes(tmp_path_factory.mktemp("lan"), ipv6=request.param == 6) as site:
+        yield site
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize("name", HOST_CHANGES)
+def test_servers_go_on_seeing_their_clients_after_each_change(nodes: TwoNodes, name: str) -> None:
+    node, change = HOST_CHANGES[name]
+    nodes.wait_until_ready()
+    with nodes.open_connections() as ends, change(nodes, node):
+        assert_echo(ends)
+        nodes.wait_until_kept()
