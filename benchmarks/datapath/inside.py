@@ -2,6 +2,7 @@
 
 python -m benchmarks.datapath.inside paths ROUNDS LANE...
 python -m benchmarks.datapath.inside daemon
+python -m benchmarks.datapath.inside floating ROUNDS
 """
 
 import json
@@ -12,6 +13,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from benchmarks.datapath.floating import FloatingPaths
 from benchmarks.datapath.paths import Paths
 from benchmarks.datapath.plan import DEFAULTS, LANES, LOADS, RATES, WINDOW_SECONDS, WINDOWS, Load
 from benchmarks.hosts import version_of
@@ -65,11 +67,21 @@ def measure_daemon() -> dict[str, Any]:
     return {"versions": {"Linux": platform.release()}, "daemon": found}
 
 
+def measure_floating(rounds: int) -> dict[str, Any]:
+    print("setting up a floating address", file=sys.stderr)
+    paths = FloatingPaths(Path(tempfile.mkdtemp()))
+    paths.start()
+    batches = [paths.send() for _ in range(rounds)]
+    paths.check_sources()
+    samples = {name: [batch[name] for batch in batches] for name in batches[0]}
+    return {"versions": {"Linux": platform.release()}, "floating": samples}
+
+
 def main(part: str, *words: str) -> dict[str, Any]:
     if part == "daemon":
         return measure_daemon()
     rounds, *lanes = words
-    return measure_paths(int(rounds), lanes)
+    return measure_floating(int(rounds)) if part == "floating" else measure_paths(int(rounds), lanes)
 
 
 if __name__ == "__main__":

@@ -76,6 +76,13 @@ LOADS = {
     "outbound-request": Load("an unrelated request on an open connection", "kept", 100, target="server"),
     "loopback-request": Load("an unrelated request over loopback", "kept", 100, target="loopback"),
 }
+FLOATING_LOADS = {
+    "kept": "from outside, whose server on another node sees the client",
+    "masqueraded": "from outside, which is masqueraded to the same server",
+    "other": "from the holder, through another VIP",
+    "unrelated": "from the holder, without a VIP",
+}
+"""New connections on two nodes that share a floating address."""
 PORTS = range(SERVER_PORT + 1, 32768)
 """Of a lane's clients. Each is used once, so that no connection meets what an earlier one left; HAProxy's own are above."""
 ROUNDS = 5  # the lower quartile is right if two of them are undisturbed

@@ -13,7 +13,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.datapath.plan import DEFAULTS, LANES, LOADS, ROUNDS, WINDOW_SECONDS  # noqa: E402
+from benchmarks.datapath.plan import DEFAULTS, FLOATING_LOADS, LANES, LOADS, ROUNDS, WINDOW_SECONDS  # noqa: E402
 from benchmarks.machine import measured_with  # noqa: E402
 from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
@@ -74,6 +74,14 @@ def of_daemon(rates: Mapping[str, Sequence[int]]) -> str:
     return table([*heading, "thousand for each connection, above idle"], rows)
 
 
+def of_floating(samples: Samples) -> str:
+    rows = [
+        [FLOATING_LOADS[name], thousands(cost(batches)), f"{thousands(min(batches))} to {thousands(max(batches))}"]
+        for name, batches in samples.items()
+    ]
+    return table(["a new connection", "thousand instructions", "min to max"], rows)
+
+
 def about(data: Mapping[str, Any]) -> str:
     versions = [f"{what} {version}" for what, version in data["versions"].items()]
     if variant := data.get("rules", {}).get("iptables-retry"):
@@ -92,6 +100,8 @@ def markdown(data: Mapping[str, Any]) -> str:
             "the kernel of both, but not our daemon. Unrelated traffic passes the balancer's host, but uses no VIP."
         )
         parts += [overview(data["samples"]), legend]
+    if "floating" in data:
+        parts += ["## With a floating address", of_floating(data["floating"])]
     if "daemon" in data:
         caveat = "The medians leave out [the readings of the connection table](../README.md#the-daemons-own-cost)."
         parts += ["## The daemon's own cost", of_daemon(data["daemon"]), caveat]

@@ -58,9 +58,11 @@ def in_guest(*words: str, timeout_seconds: float) -> dict[str, Any]:
 def measure(options: argparse.Namespace) -> dict[str, Any]:
     """The daemon gets its own guest, because all lanes share the kernel's tables of connections."""
     data: dict[str, Any] = {}
-    if options.only != "paths":
+    if options.only in {None, "floating"}:
+        data |= in_guest("floating", str(options.rounds), timeout_seconds=900)
+    if options.only in {None, "daemon"}:
         data |= in_guest("daemon", timeout_seconds=900)
-    if options.only != "daemon":
+    if options.only in {None, "paths"}:
         data |= in_guest("paths", str(options.rounds), *options.lanes, timeout_seconds=900 + 120 * options.rounds)
     return data
 
@@ -69,7 +71,9 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=ROUNDS, help="batches of each lane and load; default %(default)s")
     parser.add_argument("--lanes", type=some_of(LANES), default=list(LANES), help=f"comma-separated; default {','.join(LANES)}")
-    parser.add_argument("--only", choices=("paths", "daemon"), help="only the lanes, or only the daemon's own cost")
+    parser.add_argument(
+        "--only", choices=("paths", "daemon", "floating"), help="only the lanes, the daemon, or a floating address"
+    )
     parser.add_argument(
         "--save", action=argparse.BooleanOptionalAction, help="write results/; default: when everything is measured"
     )
