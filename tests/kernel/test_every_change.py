@@ -358,8 +358,8 @@ def lan_moves_to(kind: str) -> HostChange:
         lan = site.lan
         if lan.run(node, f"ip link add upper type {kind} 2>/dev/null || echo none"):
             pytest.skip(f"this kernel has no {kind}")
-        enslave = f"address flush dev {DEVICE}", f"link set {DEVICE} down", f"link set {DEVICE} master upper up"
-        lan.ip(node, *enslave, *lan.attachment(node, "upper"))
+        enslave = f"address flush dev {DEVICE}", f"link set {DEVICE} down", f"link set {DEVICE} master upper"
+        lan.ip(node, *enslave, f"link set {DEVICE} up", *lan.attachment(node, "upper"))
         _forget_neighbours(site)
         try:
             lan.until(lambda: "dev upper" in lan.run(node, f"{site.ip} route show table 7701"), "the way back has followed")
