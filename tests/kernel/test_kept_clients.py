@@ -39,6 +39,8 @@ def test_each_server_sees_what_the_status_says(site: TwoNodes) -> None:
     lan.until(lambda: site.seen(site.other, KEEP), "the server's own host reaches it")
     assert [row["sees"] for port in (DEFAULT, PLAIN) for row in site.rows(port).values()] == ["client", "holder"]
     assert site.rows(KEEP)[lan.backends[0]]["cause"] == "masqueraded"
+    traced = site.command(site.holder, f"trace --socket {lan.cluster.socket(site.holder)} tcp://{place(lan.floating, DEFAULT)}")
+    assert f"{place(site.server, SERVER_PORT)} sees the client's address" in traced
     assert "no node of 0.12.0 or later" in str(lan.status(site.holder)["problems"])
 
 
@@ -93,6 +95,33 @@ def test_a_stopped_daemon_changes_nothing_until_its_host_loses_the_rules(site: T
         site.wait_until_masqueraded()
         lan.cluster.start([site.other])
         site.wait_until_kept()
+
+
+def test_connections_that_a_boot_has_ended_get_their_reset_without_a_daemon(site: TwoNodes) -> None:
+    lan = site.lan
+    with lan.connect("far") as default, lan.connect("far", port=KEEP) as kept:
+        assert default.recv(100)
+        assert kept.recv(100)
+        lan.stop(site.other, signal.SIGKILL)
+        try:
+            lan.run(site.other, f"nft flush ruleset; {site.ip} route flush table 7701")
+            for end in (default, kept):
+                end.sendall(b"?")
+            for end in (default, kept):
+                with pytest.raises(ConnectionResetError):
+                    end.recv(1)
+        finally:
+            lan.cluster.start([site.other])
+
+
+def test_a_client_that_the_servers_host_routes_elsewhere_is_served(site: TwoNodes) -> None:
+    lan, network = site.lan, "2001:db8:1::/64" if site.lan.ipv6 else "203.0.113.0/24"
+    second = f"ip link add office up type dummy; ip route add {network} dev office"
+    with lan.changed(site.other, second, "ip link delete office"):
+        lan.until(lambda: network in lan.run(site.holder, "nft list table inet minuteman_clients"), "the holder knows of it")
+        # Only IPv4 has the strict filter, which would drop the client's own address.
+        assert site.seen("far") == [lan.address("far" if lan.ipv6 else site.holder)]
+        assert site.seen("near") == [lan.address("near")]
 
 
 def test_a_switch_that_drops_foreign_sources_is_noticed(site: TwoNodes) -> None:

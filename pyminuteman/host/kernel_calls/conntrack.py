@@ -35,13 +35,16 @@ def find_flows(
     unanswered: bool,
     netns: str | None = None,
 ) -> list[Flow]:
-    """The stale entries of these targets. With ``unanswered``, only those without a reply.
+    """The stale entries of these targets. With ``unanswered``, only those without a reply. Port 0 stands for all ports.
 
     Raises:
         HostSetupError: The kernel refused, or did not answer.
     """
     wanted = set(map(nfnetlink.pack_ends, targets))
-    flows = _list_flows(family, protocol, lambda ends: ends[:2] in wanted, unanswered=unanswered, netns=netns)
+    whole = {address for address, port in wanted if not any(port)}
+    flows = _list_flows(
+        family, protocol, lambda ends: ends[:2] in wanted or ends[0] in whole, unanswered=unanswered, netns=netns
+    )
     return [flow for flow in flows if is_stale(flow)]
 
 

@@ -74,6 +74,7 @@ class Flow(NamedTuple):
     is_masqueraded: bool = False
     seen_as: RawEndpoint | None = None
     mark: int = 0
+    seconds_left: int = 0
 
 
 class TCPState(IntEnum):
@@ -121,8 +122,8 @@ def flow_of(entry: dict[int, bytes]) -> Flow | None:
     identity = attribute(_ORIGINAL | NESTED, entry[_ORIGINAL])
     identity += b"".join(attribute(kind, entry[kind]) for kind in (_ID, _ZONE) if kind in entry)
     is_masqueraded = status & (_SOURCE_NAT | _DESTINATION_NAT) == _SOURCE_NAT
-    mark = int.from_bytes(entry.get(_MARK, b""))
-    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity, is_masqueraded, seen_as, mark)
+    mark, left = (int.from_bytes(entry.get(kind, b"")) for kind in (_MARK, _TIMEOUT))
+    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity, is_masqueraded, seen_as, mark, left)
 
 
 def _tuple(data: bytes) -> tuple[int, RawEndpoint, RawEndpoint]:
@@ -190,8 +191,9 @@ def tcp_entry_of(payload: bytes) -> TCPEntry | None:
     was_established = bool(status & _ASSURED)
     if details[_TCP_CLIENT_FLAGS][0] & (_HAS_SENT_FIN | _PICKED_UP):  # such an entry may never become assured
         was_established = True
-    state, seconds_left = TCPState(details[_TCP_STATE][0]), int.from_bytes(entry.get(_TIMEOUT, b""))
-    return TCPEntry(flow, state, seconds_left, was_established, bool(status & _DESTINATION_NAT_DONE))
+    return TCPEntry(
+        flow, TCPState(details[_TCP_STATE][0]), flow.seconds_left, was_established, bool(status & _DESTINATION_NAT_DONE)
+    )
 
 
 def count_flows() -> bytes:

@@ -1,9 +1,12 @@
 """What one host needs to keep its clients' addresses, and to send replies back for other nodes. Pure."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from ipaddress import collapse_addresses
+from typing import Any, Final, NamedTuple
 
 from pyminuteman.host.filter.sets import Port
+from pyminuteman.host.interfaces.routing import Hop
 
 MASK: Final = 0xFF00_0000
 """Our bits of a packet's and a connection's mark. Docker, kube-proxy, Tailscale and wg-quick use only lower ones."""
@@ -17,6 +20,7 @@ NUMBERS: Final = range(1, 31)
 """Those that a host can give to the other nodes, in each IP version."""
 SIGN: Final = 255
 """The TTL of the requests whose replies must come back."""
+ELSEWHERE_MAX: Final = 16
 PROBE_PORT: Final = 9
 """That of the discard service (RFC 863)."""
 
@@ -39,6 +43,9 @@ class Offer(NamedTuple):
         addresses: Its addresses in that subnet.
         sources: Those of them from which a UDP server that listens on all addresses would answer an outside client.
         obstacle: Why it does not send replies back, with the fix; empty if it should.
+        elsewhere: The networks that it reaches by another device or from another address. Its UDP servers would answer
+            clients there from that address.
+        is_strict: Whether it drops all packets of those clients that arrive from the LAN.
     """
 
     gateway: str
@@ -46,6 +53,8 @@ class Offer(NamedTuple):
     addresses: tuple[str, ...]
     sources: tuple[str, ...] = ()
     obstacle: str = ""
+    elsewhere: tuple[str, ...] = ()
+    is_strict: bool = False
 
 
 class Neighbour(NamedTuple):
@@ -111,6 +120,20 @@ class Plan:
     def numbered(self, attachment: Attachment) -> list[Neighbour]:
         """The nodes on a LAN to which this host sends replies."""
         return [neighbour for neighbour in self.neighbours if neighbour.lan == attachment.lan and neighbour.number]
+
+
+def routed_elsewhere(hops: Iterable[Hop], attachment: Attachment, source: str) -> tuple[str, ...]:
+    """:attr:`Offer.elsewhere`, for a host that answers outside clients from ``source``. Too many networks are widened."""
+    networks: list[Any] = []
+    for hop in hops:
+        has_other_source = bool(source and hop.source) and str(hop.source) != source
+        is_elsewhere = hop.device != attachment.device_index or has_other_source
+        if is_elsewhere and hop.network.prefixlen and hop.network.version == attachment.version:
+            networks.append(hop.network)
+    while len(networks := list(collapse_addresses(networks))) > ELSEWHERE_MAX:
+        longest = max(network.prefixlen for network in networks)
+        networks = [network.supernet() if network.prefixlen == longest else network for network in networks]
+    return tuple(map(str, networks))
 
 
 def version_of(address: str) -> int:

@@ -22,6 +22,7 @@ LEASE_SECONDS: Final = 30
 """Longer than a host keeps a floating address without its daemon, and than that daemon then takes to start."""
 _IP: Final = {4: "ip", 6: "ip6"}
 _TTL: Final = {4: "ip ttl", 6: "ip6 hoplimit"}
+_ICMP: Final = {4: "icmp", 6: "icmpv6"}
 _HOOKS: Final = {
     "prerouting": "filter hook prerouting priority -140",
     "output": "route hook output priority -140",
@@ -32,6 +33,8 @@ _INNER_DEVICES: Final = ("lo", "docker*", "br-*", "veth*", "cni*", "podman*", "n
 """Those of this host's containers and machines. Other hosts may have the same addresses there."""
 _IPV6_HEADERS_BYTES: Final = 60
 """``rt mtu`` is a route's MTU without the headers of IP and TCP (get_tcpmss in net/netfilter/nft_rt.c)."""
+_HAS_HELPER: Final = 1 << 13
+"""IPS_HELPER in include/uapi/linux/netfilter/nf_conntrack_common.h."""
 _IS_MARKED: Final = f"ct mark & {OURS | IN_TRANSIT | NARROW:#x} == {OURS:#x}"
 _IS_KEPT: Final = f"ct mark & {MASK:#x} == {KEPT:#x}"
 _OTHER_BITS: Final = f"{~MASK & 0xFFFF_FFFF:#x}"
@@ -79,7 +82,23 @@ def _sets(plan: Plan) -> Iterator[tuple[str, str, list[str]]]:
             yield f"{name}{version}", f"typeof {ip} daddr", _of_version(addresses, version)
         ports = sorted(port for port in plan.insisting if version_of(port.address) == version)
         kind = f"type ipv{version}_addr . inet_proto . inet_service"
+        yield (
+            f"elsewhere{version}",
+            f"type ipv{version}_addr . inet_proto . ipv{version}_addr; flags interval",
+            _elsewhere(plan, version),
+        )
         yield f"insisting{version}", kind, [" . ".join(map(str, port)) for port in ports]
+
+
+def _elsewhere(plan: Plan, version: int) -> list[str]:
+    """A server's address and protocol, and the clients that it cannot serve with their own addresses."""
+    offers = {address: neighbour.offer for neighbour in plan.neighbours for address in neighbour.offer.addresses}
+    return [
+        f"{address} . {protocol} . {network}"
+        for address in _of_version(offers, version)
+        for protocol in (("tcp", "udp") if offers[address].is_strict else ("udp",))
+        for network in _of_version(offers[address].elsewhere, version)
+    ]
 
 
 def _of_version(addresses: Iterable[str], version: int) -> list[str]:
@@ -89,13 +108,17 @@ def _of_version(addresses: Iterable[str], version: int) -> list[str]:
 def _for_holding(plan: Plan) -> _Chains:
     """Only a connection's first packet comes here, after IPVS has chosen its backend."""
     hook, floating, by_default, insisting = [], ["meta iif 0 accept"], [], []
-    from_lan = ["meta nfproto != @lease accept"]
+    # A helper of conntrack, as for TFTP, expects the server's further flows at this host.
+    from_lan = ["meta nfproto != @lease accept", f"ct status & {_HAS_HELPER:#x} != 0 accept"]
     keep = [f"ct mark set ct mark & {_OTHER_BITS} | {KEPT:#x}"]
     for version in plan.versions:
         ip = _IP[version]
         floating.append(f"{ip} saddr @nodes{version} accept")  # the client may be the server's own host
         service = f"ct original {ip} daddr . meta l4proto . ct original proto-dst @insisting{version}"
         floating += [f"meta l4proto {protocol} {service} jump insisting" for protocol in ("tcp", "udp", "sctp")]
+        from_lan.append(f"{ip} daddr . meta l4proto . {ip} saddr @elsewhere{version} accept")
+        # An open connection whose host has lost its way back is masqueraded, which gets it the server's reset.
+        insisting.append(f"tcp flags & syn == 0 {ip} daddr @nodes{version} {ip} daddr != @tcp_hosts{version} accept")
         from_lan.append(f"{ip} daddr @containers{version} meta l4proto != sctp goto keep")
         keep += [f"{_TTL[version]} set {SIGN}", f"meta nfproto ipv{version} snat {ip} to {ip} saddr"]
     for attachment in plan.attachments:
@@ -114,14 +137,18 @@ def _for_holding(plan: Plan) -> _Chains:
 
 def _for_arrivals(plan: Plan) -> _Chains:
     is_probe = f"udp dport {PROBE_PORT}"
-    signed = [f'iifname "lo" meta mark {KEPT:#x} {is_probe} update @lease {{ meta nfproto }} drop', f"{_IS_KEPT} accept"]
+    signed = [f"{_TTL[version]} 1 goto dying" for version in plan.versions]
+    signed += [f'iifname "lo" meta mark {KEPT:#x} {is_probe} update @lease {{ meta nfproto }} drop', f"{_IS_KEPT} accept"]
     signed += [f"{_IP[version]} saddr @nodes{version} return" for version in plan.versions]
-    arrived, in_transit = [], []
+    arrived, in_transit, dying = [], [], []
     for attachment in plan.attachments:
         on_lan = f'meta nfproto ipv{attachment.version} iifname "{attachment.device}"'
         for neighbour in plan.numbered(attachment):
             mark = f"ct mark set ct mark & {_OTHER_BITS} | {mark_of(neighbour.number):#x}"
             signed += [f"{on_lan} ether saddr {mac.hex(':')} {mark} goto arrived" for mac in neighbour.offer.macs]
+            # The socket of the probes has had its answer. To forward that would count as an error of this host.
+            is_answer = f"{_ICMP[attachment.version]} type destination-unreachable"
+            dying += [f"{on_lan} ether saddr {mac.hex(':')} {is_answer} drop" for mac in neighbour.offer.macs]
         # A bridge also shows the packet filter the probes for its virtual machines. IPv6 answers no packet to a group.
         everybody = {4: f"ip daddr 255.255.255.255 {is_probe}", 6: f"ip6 daddr ff02::1 {is_probe} ip6 daddr set ip6 saddr"}
         if attachment.answers:
@@ -130,8 +157,12 @@ def _for_arrivals(plan: Plan) -> _Chains:
     # wg-quick copies the marks of UDP connections to their packets, which would send a request back.
     unmark = f"meta mark & {OURS:#x} != 0 meta mark set meta mark & {_OTHER_BITS}"
     return {
-        "prerouting": [*(f"{_TTL[version]} {SIGN} jump signed" for version in plan.versions), f"{_IS_MARKED} goto passing"],
+        "prerouting": [
+            *(f"{_TTL[version]} != 2-{SIGN - 1} jump signed" for version in plan.versions),
+            f"{_IS_MARKED} goto passing",
+        ],
         "signed": signed,
+        "dying": dying,
         "arrived": [*arrived, unmark, "accept"],
         "probe": [f"ct mark set ct mark | {IN_TRANSIT:#x}", "reject"],
         "passing": [

@@ -34,10 +34,13 @@ def inherit_marks(journal: Journal, *, may_write: bool) -> str:
     return f"its host has {INHERITED_MARKS.name} = 0. Type there: {how_to_set({INHERITED_MARKS.name: INHERITED_MARKS.value})}"
 
 
-def why_filtered(device: str) -> str:
-    """Why a host whose uplink is another device drops outside clients that arrive on this one; empty if it does not."""
-    name = sysctl_of(device, "rp_filter")
+def is_strict(device: str) -> bool:
+    """Whether a device drops the IPv4 packets of senders that this host reaches by another."""
     # The larger value counts (Documentation/networking/ip-sysctl.rst).
-    if max(read_sysctl(name) or "0", read_sysctl("net.ipv4.conf.all.rp_filter") or "0") != _STRICT:
-        return ""
+    return max(read_sysctl(sysctl_of(name, "rp_filter")) or "0" for name in (device, "all")) == _STRICT
+
+
+def why_filtered(device: str) -> str:
+    """The obstacle of a strict host whose uplink is another device."""
+    name = sysctl_of(device, "rp_filter")
     return f"its host has a strict rp_filter, and its default route is not on {device}. Type there: {how_to_set({name: '2'})}"

@@ -6,7 +6,7 @@ They stay when the daemon ends. The journal has the other nodes with their numbe
 import json
 import threading
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.tool import Nft
@@ -102,9 +102,11 @@ class WayBackStep:
 
 def _encode(neighbour: Neighbour) -> str:
     lan, node, offer, number = neighbour
-    return json.dumps([lan, node, number, offer.gateway, [mac.hex() for mac in offer.macs], offer.addresses, offer.sources])
+    return json.dumps([lan, node, number, offer._replace(obstacle="")._asdict() | {"macs": [mac.hex() for mac in offer.macs]}])
 
 
 def _decode(text: str) -> Neighbour:
-    lan, node, number, gateway, macs, addresses, sources = json.loads(text)
-    return Neighbour(lan, node, Offer(gateway, tuple(map(bytes.fromhex, macs)), tuple(addresses), tuple(sources)), number)
+    lan, node, number, plain = json.loads(text)
+    fields: dict[str, Any] = {name: tuple(value) if isinstance(value, list) else value for name, value in dict(plain).items()}
+    offer = Offer(**fields)
+    return Neighbour(lan, node, offer._replace(macs=tuple(map(bytes.fromhex, fields["macs"]))), number)

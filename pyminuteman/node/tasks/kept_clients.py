@@ -4,7 +4,8 @@ Standbys do all that the holder does, so that a move need not wait for it. The c
 kernel has its rule.
 """
 
-from collections.abc import Iterator, Mapping
+import socket
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
@@ -15,7 +16,6 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman._util.strings import abbreviate
-from pyminuteman.addresses import address_family
 from pyminuteman.controller.floating.keeper import LanKeeper
 from pyminuteman.controller.floating.neighbours import Neighbours
 from pyminuteman.controller.floating.peers import Peers
@@ -23,13 +23,15 @@ from pyminuteman.controller.floating.segment import Segment, in_thread
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.sets import Port
-from pyminuteman.host.kernel_calls.conntrack import delete_flows, find_flows
-from pyminuteman.host.kernel_calls.nfnetlink import Flow
+from pyminuteman.host.interfaces.messages import NEW_ADDRESS
+from pyminuteman.host.interfaces.route_map import read_routing, watch_routing
+from pyminuteman.host.interfaces.routing import Hop
+from pyminuteman.host.kernel_calls import netlink
 from pyminuteman.host.setup import HostSetup
 from pyminuteman.host.trace.kernel import route_to
 from pyminuteman.host.way_back import probes, settings
-from pyminuteman.host.way_back.plan import KEPT, MASK, Attachment, Neighbour, Offer, Plan
-from pyminuteman.ipvs import Protocol, ServiceKey
+from pyminuteman.host.way_back.plan import Attachment, Neighbour, Offer, Plan, routed_elsewhere
+from pyminuteman.node.tasks.lost_ways import LostWays
 from pyminuteman.node.tasks.published_ports import PublishedPorts
 from pyminuteman.vips.choosing.client_addresses import Containers, WayBack, WaysBack
 from pyminuteman.vips.choosing.places import place_of_backend
@@ -37,7 +39,10 @@ from pyminuteman.vips.table.desired import DesiredState
 
 _REVIEW_SECONDS: Final = 0.25
 _ROUND_SECONDS: Final = 1.0
-"""The time between rounds of probes while none is missed, and between looks at the routes and the settings."""
+"""The time between rounds of probes while none is missed, and between looks at the routes and the settings after a change."""
+_SETTLING_SECONDS, _CALM_SECONDS = 3.0, 5.0
+_READING_PAUSE: Final = 20
+"""A host with many routes that keep changing spends only a small share of its time on reading them."""
 _RETRY_SECONDS: Final = 30.0
 """A failed transaction counts as a change of the firewall, which other parts of the node then read."""
 _STOP_SECONDS: Final = 3.0
@@ -64,6 +69,9 @@ class KeptClients:
         self._desired: tuple[DesiredState | None, frozenset[str], frozenset[Port]] = None, frozenset(), frozenset()
         self._has_news = trio.Event()
         self._published = PublishedPorts(keeper, runner.parts.builder.table, peers)
+        self._lost_ways = LostWays(peers)
+        self._hops: Sequence[Hop] = ()
+        self._situation: object = None
         self._containers: Containers = {}
         """Those that the control loop knows."""
 
@@ -111,11 +119,13 @@ class KeptClients:
                 await self._survey()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._probe)
+            nursery.start_soon(self._lost_ways.run)
             # The rules of the last run know more until this one has its VIPs. A host without any must answer probes before
             # that, or the address would move to it, as the only node that can use its servers.
             if not self._fault:
                 await self._runner.ready.wait()
-            await self._write()
+            with watch_routing(None) as changes:
+                await self._write(changes)
 
     def _has_nftables(self) -> bool:
         return self._setup.masquerading_tool() == "nft"
@@ -134,37 +144,45 @@ class KeptClients:
         offers: dict[str, Offer] = {}
         for segment, attachment in self._attachments().items():
             addresses = self._keeper.addresses_of(segment)
-            source, obstacle = await in_thread(self._ask_host, attachment)
+            source, obstacle, is_strict = await in_thread(self._ask_host, attachment)
             self._obstacles[attachment.lan] = obstacle
             sources = tuple(address for address in addresses if address == source) if source else addresses[:1]
             if self._fault and self._fault != _NOT_YET:
                 obstacle = f"on its host, {self._fault}"
             offer = Offer(segment.lan.own_address, self._keeper.senders_of(segment), addresses, sources, obstacle)
+            offer = offer._replace(elsewhere=routed_elsewhere(self._hops, attachment, source), is_strict=is_strict)
             offers |= dict.fromkeys(attachment.floating, offer)
         self.offers = offers
 
-    def _ask_host(self, attachment: Attachment) -> tuple[str, str]:
-        """This host's address towards outside clients, if it has a route there, and why it must not send replies back."""
+    def _ask_host(self, attachment: Attachment) -> tuple[str, str, bool]:
+        """This host's address towards outside clients, if any; why it must not send replies back; and whether it is strict."""
         outward = route_to(probes.OUTSIDERS[attachment.version][0])
         source = "" if outward is None else outward.source
         if not self._has_nftables():
-            return source, _NO_NFTABLES
+            return source, _NO_NFTABLES, False
         try:
-            has_other_uplink = outward is not None and outward.device != attachment.device
-            if has_other_uplink and ":" not in attachment.lan and (obstacle := settings.why_filtered(attachment.device)):
-                return source, obstacle
+            is_strict = ":" not in attachment.lan and settings.is_strict(attachment.device)
+            if is_strict and outward is not None and outward.device != attachment.device:
+                return source, settings.why_filtered(attachment.device), is_strict
             may_write = self._setup.settings.sysctls and any(others.running for others in self._peers.values())
-            return source, settings.inherit_marks(self._setup.journal, may_write=may_write)
+            return source, settings.inherit_marks(self._setup.journal, may_write=may_write), is_strict
         except HostSetupError, OSError:  # what cannot be read for a moment has not changed
-            return source, self._obstacles.get(attachment.lan, _NOT_YET)
+            return source, self._obstacles.get(attachment.lan, _NOT_YET), True
 
     # The rules
 
-    async def _write(self) -> NoReturn:
-        look_at = -inf
+    async def _write(self, changes: socket.socket) -> NoReturn:
+        looked_at, read_at, unsettled_until, has_read = -inf, -inf, -inf, False
         while True:
-            if is_due := trio.current_time() >= look_at:
-                look_at = trio.current_time() + _ROUND_SECONDS
+            now = trio.current_time()
+            if _has_news(changes) or not self._is_settled():
+                unsettled_until, has_read = now + _SETTLING_SECONDS, False
+            if not has_read and now >= read_at:
+                await self._read_routes()
+                has_read, read_at = True, now + _READING_PAUSE * (trio.current_time() - now)
+                looked_at = -inf
+            if is_due := now >= looked_at + (_ROUND_SECONDS if now < unsettled_until else _CALM_SECONDS):
+                looked_at = now
                 await self._survey()
             plan, ways = self._make_plan(), self._read_ways()
             if is_due or plan != self._plan:
@@ -173,6 +191,16 @@ class KeptClients:
             with trio.move_on_after(_RETRY_SECONDS if self._error and self._fault else _REVIEW_SECONDS):
                 await self._has_news.wait()
             self._has_news = trio.Event()
+
+    def _is_settled(self) -> bool:
+        """Whether the LANs and their nodes are still those of the last look."""
+        situation = [(segment.lan, self._keeper.addresses_of(segment)) for segment in self._keeper.segments]
+        before, self._situation = self._situation, (situation, any(others.running for others in self._peers.values()))
+        return before == self._situation
+
+    async def _read_routes(self) -> None:
+        with suppress(HostSetupError, OSError):  # the rules that masquerade report that
+            self._hops = (await in_thread(read_routing, None)).hops or ()
 
     async def _apply(self, plan: Plan) -> None:
         before = self._plan
@@ -186,10 +214,7 @@ class KeptClients:
             return
         self._plan, self._fault, self._error = plan, "", ""
         self._renew_lease()
-        if lost := before.returning - plan.returning:
-            served = [key for key in self._runner.reconcilers[""].served if key.address in self._peers]
-            with suppress(HostSetupError):  # the sweeper of flows reports a kernel that cannot do it
-                await in_thread(_forget_flows, served, lost)
+        await self._lost_ways.follow(before.returning, plan.returning)
 
     def _make_plan(self) -> Plan:
         attachments = tuple(self._attachments().values())
@@ -256,11 +281,20 @@ class KeptClients:
                 probes.renew_lease(version)
 
 
+def _has_news(changes: socket.socket) -> bool:
+    """Whether a device, a route or a rule has changed. The renewal of a lease is no news."""
+    datagrams = netlink.receive_all(changes)
+    kinds = (kind for datagram in datagrams or () for kind, _ in netlink.messages(datagram))
+    return datagrams is None or any(kind != NEW_ADDRESS for kind in kinds)
+
+
 def _ask_neighbours(attachment: Attachment, neighbours: list[Neighbour]) -> set[bytes]:
     sources = sample(probes.OUTSIDERS[attachment.version], 3)
     if route_to(sources[0]) is None:  # then the clients can only be on the LAN
         sources = list(_made_up_neighbours(attachment, neighbours)) or sources
-    return probes.probe(attachment, [neighbour.offer.macs[0] for neighbour in neighbours], sources)
+    # A host that has said why it will not answer would only log the probes as dropped.
+    macs = [neighbour.offer.macs[0] for neighbour in neighbours if not neighbour.offer.obstacle]
+    return probes.probe(attachment, macs, sources) if macs else set()
 
 
 def _made_up_neighbours(attachment: Attachment, neighbours: list[Neighbour]) -> Iterator[str]:
@@ -271,14 +305,3 @@ def _made_up_neighbours(attachment: Attachment, neighbours: list[Neighbour]) -> 
         route = route_to(address)
         if address not in taken and route is not None and route.device == attachment.device:
             yield address
-
-
-def _forget_flows(services: list[ServiceKey], hosts: frozenset[str]) -> None:
-    """Let the flows to hosts that have lost their way back begin again. An open TCP connection keeps its way."""
-
-    def is_lost(flow: Flow) -> bool:
-        return flow.mark & MASK == KEPT and flow.server[0] in hosts
-
-    for family, protocol in {(address_family(key.address), key.protocol) for key in services if key.protocol is not None}:
-        targets, unanswered = [(key.address, key.port) for key in services], protocol is not Protocol.UDP
-        delete_flows(find_flows(family, protocol, is_lost, targets, unanswered=unanswered), unanswered=unanswered)
