@@ -154,30 +154,27 @@ def published_container(site: TwoNodes, node: int, number: int) -> Iterator[None
         yield
 
 
-def test_the_holders_container_sees_the_client_behind_a_published_port(site: TwoNodes) -> None:
+def test_the_holders_container_behind_a_published_port_sees_the_client_with_keep(site: TwoNodes) -> None:
     lan, client = site.lan, site.lan.address("far")
+    vips = site.vips + site.vip(CONTAINER, [place(lan.address(site.holder), PUBLISHED_PORT)])
+    vips += f'check = {{ kind = "tcp", port = {PUBLISHED_PORT + 1} }}\nwhen_all_fail = "refuse"\n'  # a port of the host
 
-    def own_server() -> list[str]:
-        return lan.greeting(site.holder, port=CONTAINER)[:1]
+    def rows() -> list[tuple[str, str]]:
+        return [(row["sees"], row["state"]) for row in site.rows(CONTAINER).values()]
 
-    # The check's port is one of the host.
-    check = f'check = {{ kind = "tcp", port = {PUBLISHED_PORT + 1} }}\nwhen_all_fail = "refuse"\n'
-    lan.say(site.vips + site.vip(CONTAINER, [place(lan.address(site.holder), PUBLISHED_PORT)]) + check)
     try:
         with lan.serving([site.holder], PUBLISHED_PORT + 1):
-            for number in (2, 3):  # the second one has another address
+            with published_container(site, site.holder, 2):
+                lan.say(vips)
+                lan.until(lambda: rows() == [("holder", "in")], "the status says that the proxy hides the client")
+                lan.until(lambda: lan.greeting("far", port=CONTAINER)[:1] == [str(site.holder)], "the proxy is used")
+            lan.say(vips + 'client_address = "keep"\n')
+            for number in (3, 4):  # the second one has another address
                 with published_container(site, site.holder, number):
                     wanted = [f"box{site.holder}-{number}", client]
                     lan.until(lambda wanted=wanted: lan.greeting("far", port=CONTAINER) == wanted, "it sees the client")
                     time.sleep(8)
-                    assert lan.greeting("far", port=CONTAINER) == wanted
-                    assert [(row["sees"], row["state"]) for row in site.rows(CONTAINER).values()] == [("client", "in")]
-            with published_container(site, site.holder, 4):
-                lan.until(lambda: own_server() == [f"box{site.holder}-4"], "the holder's programs reach it")
-                lan.stop(site.holder)
-                served_by = own_server()
-                lan.cluster.start([site.holder])
-                assert served_by == [str(site.holder)], "without a daemon, only the proxy can follow the container"
+                    assert (lan.greeting("far", port=CONTAINER), rows()) == (wanted, [("client", "in")])
     finally:
         lan.say(site.vips)
 

@@ -36,8 +36,10 @@ class Neighbours:
     def all(self) -> tuple[Neighbour, ...]:
         return tuple(sorted(self._known.values()))
 
-    def on(self, lan: str) -> list[Neighbour]:
-        return [neighbour for neighbour in self._known.values() if neighbour.lan == lan]
+    def on(self, lan: str, *, only_doubtful: bool = False) -> list[Neighbour]:
+        """With ``only_doubtful``, those are left out that have answered the last round."""
+        known = (neighbour for key, neighbour in self._known.items() if not only_doubtful or self._misses.get(key) != 0)
+        return [neighbour for neighbour in known if neighbour.lan == lan]
 
     @property
     def are_in_doubt(self) -> bool:

@@ -287,7 +287,6 @@ async def start(
     _start_beside_loop(nursery, request.config, host, loop, interfaces)
     if interfaces.floating is not None:
         await stack.enter_async_context(optional_parts.holding(interfaces.floating, partial(_stops_balancing, cluster, loop)))
-        stack.push_async_callback(interfaces.floating.kept_clients.stop)
     if host.double is None and request.config.host.setup:  # otherwise the routes may be those of another node on this host
         exports = await optional_parts.export_addresses(parts, partial(_stops_balancing, cluster, loop), stack)
         repair = RouteRepair(loop.reconciler, None if exports is None else exports.repair, partial(host.events.emit, "host"))

@@ -45,7 +45,6 @@ _READING_PAUSE: Final = 20
 """A host with many routes that keep changing spends only a small share of its time on reading them."""
 _RETRY_SECONDS: Final = 30.0
 """A failed transaction counts as a change of the firewall, which other parts of the node then read."""
-_STOP_SECONDS: Final = 3.0
 _NOT_YET: Final = "this node has not written its rules yet"
 _NO_NFTABLES: Final = "this node masquerades without nftables. Install nft, and leave host.masquerade at its default"
 
@@ -82,13 +81,6 @@ class KeptClients:
 
     def _read_containers(self) -> Containers:
         return self._published.containers() if self._has_nftables() else {}
-
-    async def stop(self) -> None:
-        """Call it at the daemon's end, while the control loop still runs."""
-        self._published.is_stopping = True
-        if self._read_containers() != self._containers:
-            with trio.move_on_after(_STOP_SECONDS, shield=True):
-                await self._runner.wait_applied()
 
     def problems(self) -> Iterator[tuple[str, str]]:
         if self._error and not self._fault:  # a fault is shown at each backend that it concerns
@@ -258,11 +250,16 @@ class KeptClients:
     # The other hosts
 
     async def _probe(self) -> NoReturn:
+        all_at = -inf
         while True:
-            self._renew_lease()
+            if is_for_all := trio.current_time() >= all_at:
+                all_at = trio.current_time() + _CALM_SECONDS
+                self._renew_lease()
             before = self._read_ways()
             for segment, attachment in self._attachments().items():
-                probed = self._neighbours.on(attachment.lan)
+                # No client depends on what a standby knows, and it asks everybody within a round of taking the address.
+                is_holder = bool(segment.election.held)
+                probed = self._neighbours.on(attachment.lan, only_doubtful=not (is_holder or is_for_all))
                 if not probed:
                     continue
                 with suppress(OSError):  # the link is down, which says nothing about the others

@@ -24,16 +24,10 @@ _CONTAINER_LINKS: Final = frozenset({"veth", "netkit"})
 
 
 class PublishedPorts:
-    """For use in the node's trio loop.
-
-    Attributes:
-        is_stopping: Whether the daemon is about to end. The engine's proxy then follows a container that moves, so only
-            ``"keep"`` goes on without it.
-    """
+    """For use in the node's trio loop."""
 
     def __init__(self, keeper: LanKeeper, table: DesiredTable, floating: Collection[str]) -> None:
         self._keeper, self._table, self._floating = keeper, table, floating
-        self.is_stopping = False
         self._changed, self._here = table.watch(), table.here
         self._candidates: dict[VIPKey, list[BackendKey]] = {}
         self._found: Containers = {}
@@ -52,8 +46,6 @@ class PublishedPorts:
                 self._asked_at, news = now, set(self._candidates)
         found = {**self._found, **{key: self._ask_about(key) for key in news}}
         self._found = {key: places for key, places in found.items() if places}
-        if self.is_stopping:
-            return {key: places for key, places in self._found.items() if self._table.vips[key].settings.keeps_clients}
         return self._found
 
     def _follow_vips(self) -> set[VIPKey]:

@@ -14,6 +14,7 @@ from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 _NO_NODE: Final = "no node of 0.12.0 or later with this floating address has the backend's address on that LAN"
 _OTHER_SOURCE: Final = "a UDP server that listens on all addresses would answer outside clients from another address"
+_PUBLISHED: Final = 'it is a container behind the proxy of its published port. Give the VIP client_address = "keep"'
 _SCTP: Final = 'SCTP is masqueraded unless the VIP has client_address = "keep"'
 
 type Containers = Mapping[VIPKey, Mapping[BackendKey, BackendKey]]
@@ -28,8 +29,11 @@ def may_be_published(vip: VIP, backend: Backend, here: Container[str]) -> bool:
 
 
 def with_containers(vip: VIP, inside: Mapping[BackendKey, BackendKey]) -> VIP:
-    """The VIP as if its source had given these backends ``local``."""
-    if not inside:
+    """The VIP as if its source had given these backends ``local``, if it has ``"keep"``.
+
+    Any other stays with the engine's proxy, which follows a container that moves while no daemon runs.
+    """
+    if not inside or not vip.settings.keeps_clients:
         return vip
     return vip.with_backends(
         replace(backend, agent=backend.agent or backend.address, local=inside[backend.key], is_found_inside=True)
@@ -72,7 +76,7 @@ class WaysBack:
             return ""
         is_container = place_of_backend(vip, backend, here) != backend.key
         if backend.address in here and not is_container:
-            return ""
+            return _PUBLISHED if backend.key in self.containers.get(vip.key, ()) else ""
         if self.fault:
             return self.fault
         way = WayBack() if is_container else self.hosts.get(str(vip.key.host), {}).get(backend.address, WayBack(_NO_NODE))

@@ -9,7 +9,7 @@ from pyminuteman.controller.floating.neighbours import MISSES_MAX, Neighbours
 from pyminuteman.controller.floating.peers import Peer, Role, decode, encode
 from pyminuteman.host.way_back.plan import NUMBERS, Offer
 from pyminuteman.ipvs import ForwardingMethod, Protocol
-from pyminuteman.vips.choosing.client_addresses import WayBack, WaysBack
+from pyminuteman.vips.choosing.client_addresses import WayBack, WaysBack, may_be_published
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey, VIPSettings
 from pyminuteman.vips.policy import Networks, Policy, RefusalReason, Rule
@@ -69,6 +69,7 @@ def test_a_way_back_counts_from_one_answer_until_several_rounds_get_none() -> No
         neighbours.note_round(neighbours.on(LAN), answered)
         works.append((not neighbours.ways_back(LAN)[GOOD].obstacle, neighbours.are_in_doubt))
     assert works == [(False, False), (True, False), *[(True, True)] * (MISSES_MAX - 1), (False, False)]
+    assert len(neighbours.on(LAN, only_doubtful=True)) == 1
 
 
 @pytest.mark.parametrize(
@@ -99,6 +100,20 @@ def test_keep_takes_a_backend_out_without_a_cut_and_never_falls_back_on_it() -> 
     resolution = table.refresh(lambda host: Reach.DOWN if host == BAD else Reach.UP).resolutions[vip.key]
     assert [row.weight for _, rows in resolution.services for row in rows] == [0]
     assert list(failing(resolution).values()) == [Reason.MASQUERADED, Reason.DOWN]
+
+
+def test_only_keep_reaches_a_published_container_without_its_proxy() -> None:
+    published, inside = Backend(OWN, 8080), BackendKey("172.17.0.2", 80)
+    table = DesiredTable(own_addresses=[OWN])
+    for settings, place, is_seen in (VIPSettings(), published.key, False), (KEEP, inside, True):
+        vip = VIP.tcp(LAN, 80, [published], settings)
+        assert may_be_published(vip, published, [OWN])
+        table.put(vip.key, [Claim(vip)])
+        table.set_ways_back(replace(WAYS, containers={vip.key: {published.key: inside}}))
+        resolution = table.refresh(lambda _: Reach.UP).resolutions[vip.key]
+        ((_, (row,)),) = resolution.services
+        assert (BackendKey(row.address, row.port), not resolution.masqueraded) == (place, is_seen)
+    assert not may_be_published(replace(vip, settings=VIPSettings(forward=ForwardingMethod.ROUTE)), published, [OWN])
 
 
 def test_keep_is_refused_where_it_has_no_effect() -> None:
