@@ -15,7 +15,7 @@ The rules, and what they miss, are in docs/internals/connection-outcomes.md.
 import math
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -219,6 +219,9 @@ class Outcomes:
         ValueError: A number is negative, or the interval or a limit is 0.
     """
 
+    is_further_port: Callable[[Connection], bool] = staticmethod(lambda _connection: False)
+    """Internal. Whether a connection goes to one of a VIP's ``more_ports``, and so is not counted."""
+
     def __init__(
         self,
         *,
@@ -359,6 +362,8 @@ class Outcomes:
         key = (connection.virtual, connection.virtual_port, connection.destination, connection.destination_port)
         row = self._rows.get(key)
         if row is None:
+            if self.is_further_port(connection):  # an idle one refuses, which says nothing about the server
+                return None
             if len(self._rows) >= self._backends_max:
                 self._uncounted += 1
                 return None

@@ -17,12 +17,14 @@ from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.announcing.announcements import VIPAddresses
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import VIPFirewall
+from pyminuteman.host.filter.marks import Marked
 from pyminuteman.host.filter.sets import NOTHING, Listed, Port
 from pyminuteman.host.filter.step import read_services
 from pyminuteman.host.floating import leases
 from pyminuteman.host.interfaces.links import Announce
 from pyminuteman.host.options import HostSettings
 from pyminuteman.ipvs import ServiceKey
+from pyminuteman.ipvs.port_groups import is_twin
 
 
 class Listing:
@@ -35,6 +37,8 @@ class Listing:
         self._addresses: frozenset[str] = frozenset()
         self._elsewhere: frozenset[str] = frozenset()
         self._leased: frozenset[str] = frozenset()
+        self.marked: frozenset[Marked] = frozenset()
+        """The ports of the VIPs that have several."""
         self.lingering: frozenset[str] = frozenset()
         """Addresses of ours that may still be on the device of earlier settings."""
         self._there: frozenset[ServiceKey] = frozenset()
@@ -62,7 +66,7 @@ class Listing:
         """The sets for these VIPs. What others have is read when an address is new, and with ``reread``."""
         everything = Listed.of(addresses, services)
         if self._settings.announce == "inside":
-            return Listed(everything.addresses)
+            return Listed(everything.addresses, marked=self.marked)
         if self._inherited is None:
             self._inherited = self._masqueraded_by(firewall)
         has_lost_floating = not (self._addresses - everything.addresses).isdisjoint(self._settings.floating)
@@ -88,7 +92,8 @@ class Listing:
             alone,
             frozenset(port for port in everything.ports if port.address in alone) | passing,
             shared=frozenset(port for port in everything.ports - direct if port.address not in alone),
-            marks=frozenset(key.mark for key in (*others, *services) if key.mark and alone),
+            marks=frozenset(key.mark for key in (*others, *services) if key.mark and alone and not is_twin(key)),
+            marked=self.marked,
         )
 
     def _device(self) -> VIPAddresses:

@@ -15,6 +15,7 @@ Importing this loads neither the C module nor libnl; opening a table does. Progr
 - ``planning/`` makes a plan safe, and settles its races.
 - ``backend`` is what a table needs of the kernel, and ``netlink`` provides it. Callers of both take ``turns``.
 - ``plan``, ``snapshot``, ``scope``, ``statistics``, ``connections`` and ``control`` are what goes in and comes out.
+  ``port_groups`` joins several ports to a service.
   ``ipvsadm`` and ``ipvsadm_parser`` write and read a table as text.
 - ``service`` and ``destination`` are the values. They rest on ``records``, ``validation``, ``errors`` and ``schedulers``.
 """

@@ -42,6 +42,8 @@ class Connection:
     """Internal. The client's address and port as the server sees them. Only conntrack knows that."""
     is_answered: bool = field(default=False, compare=False, repr=False, kw_only=True)
     """Internal. Whether conntrack has seen a packet from the server."""
+    first_port: int = field(default=0, compare=False, repr=False, kw_only=True)
+    """Internal. That of its service, if this has several. Only a search sets it."""
 
     @property
     def has_ended(self) -> bool:

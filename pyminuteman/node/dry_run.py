@@ -21,6 +21,7 @@ from pyminuteman.views.problems.vips import explain_refusal
 from pyminuteman.views.problems.wording import LISTED_MAX
 from pyminuteman.vips.check_files import closed_to_service
 from pyminuteman.vips.model import VIP
+from pyminuteman.vips.ports import ftp_warning, overlaps
 
 _READ_SECONDS: Final = 120.0
 """The largest files take a minute on a busy host."""
@@ -117,7 +118,8 @@ def _mistakes(config: Configuration, source: SourceConfig, state: SourceState) -
     vips = [*state.vips, *unresolved]
     claims = claims_of(source.name, vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ())
     invalid = [str(problem) for problem in state.problems if problem.kind == "invalid"]
-    return [*invalid, *_of_other_family(vips), *map(explain_refusal, policy.judge(claims, hosts).refusals)]
+    refusals = map(explain_refusal, policy.judge(claims, hosts).refusals)
+    return [*invalid, *_of_other_family(vips), *refusals, *map(str, overlaps(vips))]
 
 
 def _of_other_family(vips: Iterable[VIP]) -> Iterator[str]:
@@ -129,6 +131,7 @@ def _of_other_family(vips: Iterable[VIP]) -> Iterator[str]:
 
 def _warnings(state: SourceState, files: Iterable[str]) -> list[str]:
     ignored = [str(problem) for problem in state.problems if problem.kind != "invalid"]
+    ignored += filter(None, map(ftp_warning, state.vips))
     return [*ignored, *closed_to_service((vip.settings.check for vip in state.vips), files), *map(str, state.warnings)]
 
 

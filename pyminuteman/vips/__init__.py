@@ -4,7 +4,8 @@ Each line uses only those below it:
 
 - ``table/`` keeps the desired state of all VIPs, and ``resolution`` computes that of one.
 - ``policy`` judges the ``claims`` that nodes make, and ``address_book`` gives each name its addresses.
-- ``choosing/`` decides which backends are used, and ``naming/`` derives DNS names and addresses.
+- ``choosing/`` decides which backends are used, and ``naming/`` derives DNS names and addresses. ``ports`` is about VIPs
+  that have several.
 - ``settings``, ``check_document`` and ``shown`` read and show what people write, and ``check_files`` finds a check's files.
 - ``model`` and ``health_check`` are the values.
 

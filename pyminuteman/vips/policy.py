@@ -12,11 +12,12 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Final
 
+from pyminuteman._util.port_ranges import has_port, joined, without
 from pyminuteman.addresses import IPV4, IPV6, PORT_MAX, Address, Network, parse_address, parse_network
 from pyminuteman.errors import MinutemanError
 from pyminuteman.parsing.readers import many, network, port_range, setting, switch, text, whole
 from pyminuteman.vips.claims import Claim, describe_claimant
-from pyminuteman.vips.model import Backend, BackendKey, InvalidVIPError, VIPKey, VIPName
+from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey, VIPName
 from pyminuteman.vips.naming.names import dns_name, vip_name
 
 ANYBODY: Final = "*"
@@ -244,9 +245,18 @@ class Policy:
             return True
         for backend in claim.vip.backends:
             for place in backend.key, backend.local:
-                if place is not None and place.port in self.guarded_ports and place.address in addresses:
+                if place is not None and place.address in addresses and self._guarded(claim.vip, place):
                     return True
         return False
+
+    def _guarded(self, vip: VIP, place: BackendKey) -> int:
+        """A guarded port to which the VIP leads at this place; 0 if there is none."""
+        if place.port in self.guarded_ports:
+            return place.port
+        if not vip.settings.more_ports:
+            return 0
+        ports = vip.ports
+        return min((port for port in self.guarded_ports if has_port(ports, port)), default=0)
 
     def _rule(self, claim: Claim) -> Rule | None:
         return next((rule for rule in self.rules if rule.fits(claim)), None)
@@ -261,7 +271,7 @@ class Policy:
         if rule is None:
             return _refusal(claim, RefusalReason.NO_RULE)
         verdict = _refuse_host(key.host, rule)
-        if verdict is None and not any(low <= key.port <= high for low, high in rule.ports):
+        if verdict is None and without(claim.vip.ports, joined(rule.ports)):
             ranges = " ".join(f"{low}-{high}" for low, high in rule.ports)
             verdict = RefusalReason.PORT, f"allowed: {ranges or 'none'}"
         if verdict is None and claim.vip.settings.keeps_clients and key.host not in self.floating:
@@ -292,8 +302,8 @@ class Policy:
             may_be_denied = self.denied.texts or ":" in address or address.partition(".")[0] in _NEVER_BEGINS
             if may_be_denied and (kind := self._denied(address)):  # the first test is far cheaper than parsing the address
                 return RefusalReason.DENIED_BACKEND, kind
-            if place.port in self.guarded_ports and (address in hosts or address == backend.agent):
-                return RefusalReason.GUARDED_PORT, f"port {place.port} of {address}"
+            if (port := self._guarded(claim.vip, place)) and (address in hosts or address == backend.agent):
+                return RefusalReason.GUARDED_PORT, f"port {port} of {address}"
             if address in claim.vouched:
                 continue
             if rule is None or address not in rule.backend_networks:

@@ -17,7 +17,7 @@ from pyminuteman.parsing.fields import Invalid, Place, choice, get, seconds
 from pyminuteman.parsing.ipvs_words import FORWARD_WORDS, FORWARDS, read_flags, read_persistence, read_scheduler
 from pyminuteman.parsing.text import parse
 from pyminuteman.vips.check_document import plain_check, read_check
-from pyminuteman.vips.model import DRAIN_MAX_SECONDS, SLOW_START_MAX_SECONDS, InvalidVIPError, VIPSettings
+from pyminuteman.vips.model import DRAIN_MAX_SECONDS, RANGES_MAX, SLOW_START_MAX_SECONDS, InvalidVIPError, VIPSettings
 
 DEFAULTS: Final = VIPSettings()
 _FORWARDS: Final = {name: FORWARDS[name] for name in ("masquerade", "tunnel", "route")}
@@ -180,6 +180,19 @@ SETTINGS: Final = (
         read=lambda row, place: choice(row, "client_address", place, _CLIENT_ADDRESS),
         schema={"enum": list(_CLIENT_ADDRESS), "description": "With keep, a floating address masquerades no outside client."},
         words=lambda _: "keeps client addresses",
+    ),
+    Setting(
+        key="more_ports",
+        field="more_ports",
+        read=lambda row, _: [row["more_ports"]] if type(row["more_ports"]) is int else row["more_ports"],
+        schema={
+            "type": ["array", "string"],
+            "maxItems": RANGES_MAX,
+            "items": {"type": ["string", "integer"]},
+            "description": "Further ports, and ranges such as 30000-30099. A client reaches one server at all of them.",
+        },
+        words=lambda settings: f"more ports {','.join(map(str, settings.more_ports))}",
+        write=lambda settings: list(settings.more_ports),
     ),
 )
 BY_KEY: Final = {setting.key: setting for setting in SETTINGS}

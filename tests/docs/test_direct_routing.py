@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import ROOT
-from tests.support.documents import Step, blocks, steps
+from tests.support.documents import Step, steps
 from tests.support.machines import Machines
 from tests.support.waiting import until
 
@@ -40,6 +40,17 @@ TUNNELLED = """[[vip]]
 listen = "tcp://10.0.0.100:8080"
 forward = "tunnel"
 backend = ["10.0.0.3"]"""
+
+WITH_SEVERAL_PORTS = """[[vip]]
+listen = "tcp://10.0.0.100:81"
+more_ports = [443]
+forward = "route"
+backend = ["10.0.0.3", "10.0.0.4"]
+[[vip]]
+listen = "tcp://10.0.0.100:21"
+forward = "route"
+persistence = { timeout = 300 }
+backend = ["10.0.0.3", "10.0.0.4"]"""
 
 # These run in the client's own shell, which keeps the connections between two commands.
 OPEN = "kept=(); for i in {1..12}; do exec {fd}<> /dev/tcp/10.0.0.100/80; kept+=($fd); done"
@@ -79,13 +90,11 @@ def is_sticky(machines: Machines, first: int, second: int) -> bool:
 
 
 def try_the_other_vips(machines: Machines) -> None:
-    """Those that the page shows as files, and one through the tunnel."""
-    examples = [line for _, language, _, lines in blocks(PAGE) if language == "toml" for line in lines]
-    text = "\n".join(examples).replace(':80"', ':81"')  # the page's first VIP has port 80
-    machines.prepare("lb2", f"cat > /etc/minuteman/vips.d/more.toml <<'END'\n{text}\n{TUNNELLED}\nEND")
+    """One through the tunnel, and both ways to several ports."""
+    machines.prepare("lb2", f"cat > /etc/minuteman/vips.d/more.toml <<'END'\n{TUNNELLED}\n{WITH_SEVERAL_PORTS}\nEND")
     expect(machines, "client", "curl -s -m 2 http://10.0.0.100:8080/", "web1")
     machines.prepare("client", f"printf 'address add %s/16 dev eth0\\n' {SOURCES} | ip -batch -")
-    until(lambda: is_sticky(machines, 81, 443), "both servers have passed their check, and sh keeps each client on one")
+    until(lambda: is_sticky(machines, 81, 443), "both servers have passed their check, and each client keeps to one")
     assert is_sticky(machines, 21, 50000), "a data connection of FTP follows its control connection"
 
 

@@ -3,14 +3,13 @@
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
-from pyminuteman.host.filter.sets import Port
 from pyminuteman.host.interfaces.routing import Hop
 from pyminuteman.host.way_back import rules
-from pyminuteman.host.way_back.plan import Attachment, Neighbour, Offer, Plan, routed_elsewhere
+from pyminuteman.host.way_back.plan import Attachment, Neighbour, Offer, Plan, Ports, routed_elsewhere
 
 IPV4, IPV6 = (Attachment((address,), "eth0", 2, bytes(6), 1500) for address in ("192.0.2.10", "2001:db8::10"))
 OTHER = Neighbour(IPV4.lan, "n2", Offer("192.0.2.2", (b"\2" * 6,), ("192.0.2.2",)), 1)
-PLAN = Plan((IPV4, IPV6), (OTHER,), frozenset(["192.0.2.2"]), insisting=frozenset([Port("2001:db8::10", "tcp", 25)]))
+PLAN = Plan((IPV4, IPV6), (OTHER,), frozenset(["192.0.2.2"]), insisting=frozenset([Ports("2001:db8::10", "tcp", "25")]))
 
 
 def test_a_lone_node_needs_no_rules() -> None:

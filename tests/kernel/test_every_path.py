@@ -22,6 +22,9 @@ SET_UPS = [
     *(SetUp(*choice) for choice in product(("holder", "standby"), [False], ("auto", "none"))),
     SetUp("address", guard=True, masquerade="tracked"),
     *(SetUp("address", guard=True, masquerade="auto", network=network) for network in ("two", "lo", "tunnel")),
+    *(SetUp(announce, guard=True, masquerade="auto", has_ranges=True) for announce in ("address", "route", "floating")),
+    *(SetUp(announce, guard=False, masquerade="auto", has_ranges=True) for announce in ("holder", "standby")),
+    SetUp("address", guard=True, masquerade="none", has_ranges=True),
 ]
 _GRACE_SECONDS = 1.2
 """How long a connection that must not work gets beyond all those that do. It includes one retransmission."""
@@ -68,6 +71,8 @@ def row_of(set_up: SetUp, tool: str, way: Way) -> dict[str, str]:
     """A path as the columns of the table. ``source`` says where a program of the host would connect from."""
     vip = way.vip
     has_own_source = way.is_through_port or vip.protocol == "sctp" or (set_up.announce, vip.version) == ("route", 6)
+    if set_up.has_ranges and set_up.masquerade == "auto" and set_up.announce in {"address", "route"}:
+        has_own_source |= vip.version == 4  # the host has no free IPv6 address
     return {
         "announce": set_up.announce,
         "guard": tool if set_up.guard else "off",
@@ -103,7 +108,7 @@ def assert_sources_are_those_of_direct_connections(site: Site, when: str) -> Non
 def assert_addresses_that_servers_see_of_outsiders(site: Site, tool: str) -> None:
     """A server on another node needs a second daemon, and is in test_kept_clients.py."""
     vips = [vip for vip in site.vips if vip.forward == MASQUERADE and vip.protocol != "sctp"]
-    ways = [Way("outside", vip, is_through_port) for vip in vips for is_through_port in (False, True)]
+    ways = [Way("outside", vip, is_through_port) for vip in vips for is_through_port in {False, bool(vip.host_port)}]
     keeps_for_containers = site.set_up.announce == "floating" and tool == "nft"
 
     def should_see_client(way: Way) -> bool:
@@ -160,7 +165,7 @@ def test_each_path_works_or_is_a_limit(set_up: SetUp, packet_filter: str, tmp_pa
         return any(limit.covers(row_of(set_up, packet_filter, way)) for limit in LIMITS)
 
     problems = [] if packet_filter == "nft" else ["nftables"]  # the program is missing
-    if packet_filter == "iptables" and set_up.masquerade == "auto":
+    if packet_filter == "iptables" and set_up.masquerade == "auto" and not set_up.has_ranges:
         problems.append("shared backends")  # each port of the host shares them with its VIP
     with ExitStack() as stack:
         site = Site(set_up, tmp_path, stack)

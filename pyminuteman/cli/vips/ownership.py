@@ -27,6 +27,7 @@ from pyminuteman.host.interfaces.links import Announce, Links
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.options import DEVICE
 from pyminuteman.ipvs import Destination, Scope, Service, ServiceKey, Snapshot
+from pyminuteman.ipvs.port_groups import is_twin
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIPKey, VIPName
 from pyminuteman.vips.policy import GUARDED_PORTS, Networks, forbidden_kind
@@ -225,7 +226,9 @@ class Ownership:
             unknown = present.difference(wanted, self._record.read())
             with Links(self._netns) as links:
                 on_device = _Surroundings(links, self._netns, Snapshot()).on_device
-            return [key for key in unknown if key.address not in on_device and key not in (self._scope or ())]
+            return [
+                key for key in unknown if key.address not in on_device and key not in (self._scope or ()) and not is_twin(key)
+            ]
 
         step = IdleTimeoutStep(Journal(), self._netns, of_others)
         is_needed = step.check().fixable

@@ -14,6 +14,7 @@ from pyminuteman.sources.base import BackendName, SourceProblem
 from pyminuteman.sources.document import plain_vip
 from pyminuteman.vips.model import VIPKey, VIPName
 from pyminuteman.vips.policy import forbidden_kind
+from pyminuteman.vips.ports import ftp_warning, overlaps
 from pyminuteman.vips.resolution import Reason, Resolution
 from pyminuteman.vips.settings import settings_text
 from pyminuteman.vips.table.desired import DesiredState
@@ -30,6 +31,8 @@ def remarks(state: DesiredState) -> list[str]:
     ]
     lines += [str(failure) for failure in state.failed_open]
     lines += [resolution.why_without_ops for resolution in state.resolutions.values() if resolution.why_without_ops]
+    vips = [resolution.vip for resolution in state.resolutions.values()]
+    lines += [*filter(None, map(ftp_warning, vips)), *map(str, overlaps(vips))]
     return [*lines, *_local_only_warnings(state), *scheduler_warnings(state)]
 
 

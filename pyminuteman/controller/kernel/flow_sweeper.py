@@ -74,7 +74,8 @@ class FlowSweeper:
             services = self._due & self._last.served
             self._due, self._wake = frozenset(), trio.Event()
             try:
-                await self._sweep(await trio.to_thread.run_sync(searches, self._last.table, services, limiter=self._limiter))
+                plan = partial(searches, self._last.table, services, self._last.groups)
+                await self._sweep(await trio.to_thread.run_sync(plan, limiter=self._limiter))
             except HostSetupError as error:
                 failures += 1
                 if reason := self._problems.note(_STEP, error):
@@ -99,7 +100,7 @@ class FlowSweeper:
         """Delete the flows that are certainly stranded, and return those that a reply may still clear. Blocks."""
         is_tcp = search.protocol is Protocol.TCP  # a connection that has had a reply cannot be moved
         flows = find_flows(
-            search.family, search.protocol, search.may_be_stranded, search.backends, unanswered=is_tcp, netns=self._netns
+            search.family, search.protocol, search.may_be_stranded, search.targets(), unanswered=is_tcp, netns=self._netns
         )
         if is_tcp:
             return flows

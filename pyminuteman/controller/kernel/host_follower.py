@@ -17,6 +17,7 @@ import trio
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.ipvs import ServiceKey
+from pyminuteman.ipvs.port_groups import PortGroup
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution
@@ -31,6 +32,7 @@ class HostChanges(Protocol):
 
     hashed: frozenset[str]
     borrowed: frozenset[str]
+    groups: frozenset[PortGroup]
 
     def before_ipvs(self, addresses: Iterable[str], services: Iterable[ServiceKey]) -> None:
         """Withdraw addresses that are gone."""
@@ -47,6 +49,7 @@ class _Update(NamedTuple):
     audit: bool
     then: Callable[[], object]
     borrowed: frozenset[str]
+    groups: frozenset[PortGroup]
 
 
 class HashedAddresses:
@@ -70,7 +73,8 @@ class HashedAddresses:
 
 def _hashed(resolution: Resolution) -> list[str]:
     services = (service for service, _ in resolution.services)
-    return [service.key.address for service in services if service.scheduler in _HASH_CLIENTS or service.persistence]
+    sticky = [service.key.address for service in services if service.scheduler in _HASH_CLIENTS or service.persistence]
+    return [*sticky, *(twin.key.address for twin in resolution.twins)]
 
 
 class HostFollower:
@@ -96,6 +100,7 @@ class HostFollower:
         self._done: frozenset[ServiceKey] | None = None
         self._doing: frozenset[ServiceKey] = frozenset()
         self._hashed: frozenset[str] = frozenset()
+        self._groups: frozenset[PortGroup] = frozenset()
         self._next: _Update | None = None
         self._wake = trio.Event()
         self._idle = trio.Event()
@@ -116,17 +121,23 @@ class HostFollower:
         then: Callable[[], object],
         hashed: frozenset[str] = frozenset(),
         borrowed: frozenset[str] = frozenset(),
+        groups: frozenset[PortGroup] = frozenset(),
     ) -> None:
         """Queue an update of the host to announce exactly these services; ``audit`` also repairs other programs' changes.
 
         ``then`` is called after the attempt, successful or not, unless a newer update replaces this one before it starts.
         """
         is_done = services is self._done or services == self._done  # with many services the first is much faster
-        if is_done and hashed == self._hashed and self._next is None and not (audit or self._failures):
+        if (
+            is_done
+            and (hashed, groups) == (self._hashed, self._groups)
+            and self._next is None
+            and not (audit or self._failures)
+        ):
             then()
             return
-        self._hashed = hashed
-        self._next = _Update(services, audit or (self._next is not None and self._next.audit), then, borrowed)
+        self._hashed, self._groups = hashed, groups
+        self._next = _Update(services, audit or (self._next is not None and self._next.audit), then, borrowed, groups)
         if self._idle.is_set():
             self._idle = trio.Event()
         self._wake.set()
@@ -146,9 +157,8 @@ class HostFollower:
             assert update is not None  # nothing wakes this before there is one
             self._doing = update.services
             self._host.hashed = self._hashed
-            errors, was_damaged = await trio.to_thread.run_sync(
-                partial(self.apply, update.services, audit=update.audit, borrowed=update.borrowed), limiter=self._limiter
-            )
+            apply = partial(self.apply, update.services, audit=update.audit, borrowed=update.borrowed, groups=update.groups)
+            errors, was_damaged = await trio.to_thread.run_sync(apply, limiter=self._limiter)
             if was_damaged and update.services == self._done:  # otherwise the audit has only made the edit
                 self._on_repair()
             if self._failures and not errors:
@@ -163,10 +173,15 @@ class HostFollower:
                 self._idle.set()
 
     def apply(
-        self, services: Iterable[ServiceKey], *, audit: bool = False, borrowed: frozenset[str] = frozenset()
+        self,
+        services: Iterable[ServiceKey],
+        *,
+        audit: bool = False,
+        borrowed: frozenset[str] = frozenset(),
+        groups: frozenset[PortGroup] = frozenset(),
     ) -> tuple[tuple[str, ...], bool]:
         """Make all host calls, even if some fail. Return the errors, and whether the audit changed anything. Blocks."""
-        self._host.borrowed = borrowed
+        self._host.borrowed, self._host.groups = borrowed, groups
         ordered = sorted(services, key=lambda key: key.packed)
         addresses = {key.address for key in ordered if not key.mark}
         errors: list[str] = []

@@ -58,7 +58,7 @@ class Tally(NamedTuple):
 
 
 def _services_of(connections: Iterable[Connection]) -> frozenset[ServiceKey]:
-    endpoints = {(connection.virtual, connection.virtual_port) for connection in connections}
+    endpoints = {(connection.virtual, connection.first_port or connection.virtual_port) for connection in connections}
     return frozenset(ServiceKey.tcp(*endpoint) for endpoint in endpoints)
 
 
@@ -125,7 +125,10 @@ class Resets:
                 "some connections that were cut may get no reset, because the kernel's list of them was not read in time"
             )
         opened = (connection for connection in connections if connection.state not in OPENING)
-        counts = Counter((row.virtual, row.virtual_port, row.destination, row.destination_port) for row in opened)
+        counts = Counter(
+            (row.virtual, row.first_port or row.virtual_port, row.destination, row.first_port or row.destination_port)
+            for row in opened
+        )
         for (virtual, virtual_port, address, port), count in counts.items():
             self.tallies.append(
                 Tally(trio.current_time(), ServiceKey.tcp(virtual, virtual_port), BackendKey(address, port), count)

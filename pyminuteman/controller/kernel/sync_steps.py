@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from pyminuteman.controller.kernel.held_back import Losses
 from pyminuteman.controller.kernel.ledger import LedgerError
 from pyminuteman.ipvs import ApplyReport, IPVSError, Service, ServiceKey, Snapshot
+from pyminuteman.ipvs.port_groups import PortGroup
 
 Services = Mapping[Service, tuple[Any, ...]]
 
@@ -26,6 +27,7 @@ class SyncResult:
         failure: The error, if the sync was incomplete.
         borrowed: The addresses of the served host ports. They are the host's own.
         table: The kernel's table afterwards.
+        groups: The served services that have further ports.
     """
 
     made: ApplyReport
@@ -40,6 +42,7 @@ class SyncResult:
     failure: IPVSError | LedgerError | None = None
     borrowed: frozenset[str] = frozenset()
     table: Snapshot = field(default_factory=Snapshot)
+    groups: frozenset[PortGroup] = frozenset()
 
 
 class Part(NamedTuple):

@@ -2,7 +2,7 @@
 
 It writes only what it has seen before. Complete rules that differ are taken as meant, by doctor or by a daemon, unless they
 lack a group of rules, or exempt an address from masquerading that the process serves: then they come from a saved ruleset.
-Only the source addresses of doctor's rules follow the routes. A daemon looks after its own.
+Only the source addresses of doctor's rules follow the routes, and their marks the IPVS table. A daemon looks after its own.
 """
 
 import threading
@@ -11,10 +11,12 @@ from dataclasses import astuple, replace
 from pathlib import Path
 
 from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine, engines_with_rules
+from pyminuteman.host.filter.marks import marked_of, without_marks
 from pyminuteman.host.filter.sets import NOTHING, Listed, Parts
 from pyminuteman.host.filter.source_rules import SourceRules
-from pyminuteman.host.filter.step import FirewallStep
+from pyminuteman.host.filter.step import FirewallStep, read_table
 from pyminuteman.host.journal import Journal, namespace_id
+from pyminuteman.ipvs.port_groups import groups_in
 
 
 class FoundRules:
@@ -55,6 +57,24 @@ class FoundRules:
             was_damaged = self._restore(served)
         self.write_sources()
         return was_damaged
+
+    def write_marks(self) -> str:
+        """Let doctor's rules mark the ports of all twins in the kernel. Call it after :meth:`restore`, and it raises alike.
+
+        Returns:
+            The problem of the twins that get no packets; empty if there are none.
+        """
+        groups = [group for group in groups_in(read_table(self._netns)).values() if group.ranges]
+        marked = marked_of(groups)
+        with self._lock:
+            if self._known is not None and self._known[2].all_but is not None:  # otherwise they are a daemon's
+                engine, parts, content = self._known
+                if content.marked != marked:
+                    engine.install(content := replace(content, marked=marked), parts)
+                    self._known = engine, parts, content
+            there = frozenset() if self._known is None else self._known[2].marked
+        lacking = [group for group in groups if not marked_of([group]) <= there]
+        return without_marks(lacking, "more_ports needs the rules of 'minuteman doctor --fix'") if lacking else ""
 
     def _restore(self, served: Iterable[str]) -> bool:
         is_journalled = FirewallStep.name in Journal(self._directory, looking=True).steps(namespace_id(self._netns))

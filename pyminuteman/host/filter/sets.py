@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, Self
 
 from pyminuteman.addresses import IPV4, parse_address
+from pyminuteman.host.filter.marks import Marked
 from pyminuteman.ipvs.service import ServiceKey
 
 EngineName = Literal["auto", "nft", "iptables"]
@@ -71,6 +72,7 @@ class Listed:
         all_but: If None, only VIP addresses are masqueraded. Otherwise (no daemon) all IPVS NAT traffic is, except to these.
         shared: Our services at addresses that are not ours alone. They are masqueraded, bypassed and clamped one by one.
         marks: The firewall marks of others' services, which a guard in front of IPVS must let pass.
+        marked: The ports of the VIPs that have several. Only the replacement of all rules changes them.
     """
 
     addresses: frozenset[str] = frozenset()
@@ -78,12 +80,19 @@ class Listed:
     all_but: frozenset[str] | None = None
     shared: frozenset[Port] = frozenset()
     marks: frozenset[int] = frozenset()
+    marked: frozenset[Marked] = frozenset()
 
     @classmethod
     def of(cls, addresses: Iterable[str], services: Iterable[ServiceKey] = ()) -> Self:
         """The sets for these VIP addresses and IPVS services; the services' own addresses are included."""
         ports = frozenset(port for key in services if (port := Port.of(key)) is not None)
         return cls(frozenset(addresses) | {port.address for port in ports}, ports)
+
+    def shared_ranges(self) -> frozenset[Marked]:
+        """The marked ports that belong to shared services."""
+        firsts = ((row, port) for row in self.marked for port in self.shared if port[:2] == row[:2])
+        marks = {row.mark for row, port in firsts if row.first <= port.port <= row.last}
+        return frozenset(row for row in self.marked if row.mark in marks and row.address not in self.addresses)
 
     def masquerades(self, port: Port) -> bool:
         """Whether masquerade rules with these sets cover a service."""
@@ -99,6 +108,7 @@ class Listed:
             all_but,
             self.shared | other.shared,
             self.marks | other.marks,
+            self.marked | other.marked,
         )
 
     def __sub__(self, other: Listed) -> Listed:

@@ -10,6 +10,7 @@ from pyminuteman.host.trace.attempts import Attempt, make
 from pyminuteman.host.trace.station import Station
 from pyminuteman.host.trace.verdicts import Verdict, judge
 from pyminuteman.ipvs import Destination, IPVSTable, NoSuchService, Scope, ServiceKey
+from pyminuteman.ipvs.port_groups import group_at, groups_in
 
 HOST: Final = "this host"
 BACKENDS_MAX: Final = 64
@@ -114,11 +115,16 @@ def services(netns: str | None) -> Sequence[ServiceKey]:
 
 def _rows(key: ServiceKey, netns: str | None) -> dict[Endpoint, Destination] | None:
     with IPVSTable(scope=Scope.services(()), netns=netns) as table:
+        if group := group_at(groups_in(table.snapshot()).values(), key):
+            return _by_endpoint((row for row in table[group.twin] if row.address != key.address), key.port)
         for port in (key.port, 0):  # a service with port 0 takes every port
             with suppress(NoSuchService):
-                rows = table[ServiceKey(key.protocol, key.address, port)]
-                return {Endpoint(row.address, row.port or key.port): row for row in rows}
+                return _by_endpoint(table[ServiceKey(key.protocol, key.address, port)], key.port)
     return None
+
+
+def _by_endpoint(rows: Iterable[Destination], port: int) -> dict[Endpoint, Destination]:
+    return {Endpoint(row.address, row.port or port): row for row in rows}
 
 
 def _seen_backend(attempt: Attempt, balancer: Station, rows: Mapping[Endpoint, Destination]) -> Endpoint | None:

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from ipaddress import collapse_addresses
 from typing import Any, Final, NamedTuple
 
-from pyminuteman.host.filter.sets import Port
 from pyminuteman.host.interfaces.routing import Hop
 
 MASK: Final = 0xFF00_0000
@@ -90,6 +89,14 @@ class Attachment(NamedTuple):
         return version_of(self.lan)
 
 
+class Ports(NamedTuple):
+    """A port of an address, or a range such as ``30000-30099``."""
+
+    address: str
+    protocol: str
+    ports: str
+
+
 @dataclass(frozen=True, slots=True)
 class Plan:
     """All that the rules and routes depend on.
@@ -106,7 +113,7 @@ class Plan:
     returning: frozenset[str] = frozenset()
     returning_udp: frozenset[str] = frozenset()
     containers: frozenset[str] = frozenset()
-    insisting: frozenset[Port] = frozenset()
+    insisting: frozenset[Ports] = frozenset()
 
     @property
     def is_needed(self) -> bool:

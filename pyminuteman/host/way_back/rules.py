@@ -81,13 +81,9 @@ def _sets(plan: Plan) -> Iterator[tuple[str, str, list[str]]]:
         for name, addresses in named.items():  # see _address_type in nft_table.py for "typeof"
             yield f"{name}{version}", f"typeof {ip} daddr", _of_version(addresses, version)
         ports = sorted(port for port in plan.insisting if version_of(port.address) == version)
-        kind = f"type ipv{version}_addr . inet_proto . inet_service"
-        yield (
-            f"elsewhere{version}",
-            f"type ipv{version}_addr . inet_proto . ipv{version}_addr; flags interval",
-            _elsewhere(plan, version),
-        )
-        yield f"insisting{version}", kind, [" . ".join(map(str, port)) for port in ports]
+        begin = f"type ipv{version}_addr . inet_proto"
+        yield f"elsewhere{version}", f"{begin} . ipv{version}_addr; flags interval", _elsewhere(plan, version)
+        yield f"insisting{version}", f"{begin} . inet_service; flags interval", [" . ".join(port) for port in ports]
 
 
 def _elsewhere(plan: Plan, version: int) -> list[str]:

@@ -12,13 +12,14 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
 from pyminuteman.ipvs.backend import TableBackend
 from pyminuteman.ipvs.connections import Connection, parse_connections
 from pyminuteman.ipvs.errors import IPVSError
+from pyminuteman.ipvs.port_groups import Groups
 from pyminuteman.ipvs.searching.tracked import IsEnough, RowKey, Rows, Tracked
 from pyminuteman.ipvs.statistics import count_entries
 
@@ -60,6 +61,7 @@ class ConnectionSearch:
         self._clock = clock
         self._track: Callable[[Rows, IsEnough | None], Mapping[RowKey, Tracked]] | None
         self._track = getattr(backend, "tracked_connections", None)
+        self._groups: Callable[[], Groups] = getattr(backend, "groups", dict)
 
     @property
     def has_conntrack(self) -> bool:
@@ -79,7 +81,7 @@ class ConnectionSearch:
             return found
         if len(lines) > SHORT_LINES:
             return None
-        _read(lines, rows, found)
+        _read(lines, rows, found, self._groups())
         return found
 
     def count_entries(self) -> int:
@@ -115,7 +117,7 @@ class ConnectionSearch:
                     del unknown[row]
         if unknown:
             with suppress(IPVSError, OSError):
-                _read(self._timed_lines() if lines is None else lines, unknown, found, is_enough)
+                _read(self._timed_lines() if lines is None else lines, unknown, found, self._groups(), is_enough)
         return found
 
     def _in_conntrack(self, rows: Rows, is_enough: IsEnough | None) -> Found:
@@ -138,7 +140,7 @@ class ConnectionSearch:
             yield line
 
 
-def _read(lines: Iterable[str], rows: Rows, found: Found, is_enough: IsEnough | None = None) -> None:
+def _read(lines: Iterable[str], rows: Rows, found: Found, groups: Groups, is_enough: IsEnough | None = None) -> None:
     by_addresses: dict[tuple[str, str], list[RowKey]] = {}
     for row, (key, destination) in rows.items():
         by_addresses.setdefault((key.address, destination.address), []).append(row)
@@ -148,9 +150,13 @@ def _read(lines: Iterable[str], rows: Rows, found: Found, is_enough: IsEnough | 
             continue
         by_mark = by_addresses.get(("", connection.destination), [])  # a firewall mark has no address
         for row in by_addresses.get((connection.virtual, connection.destination), []) + by_mark:
-            if not connection.concerns(*rows[row]):
+            key, destination = rows[row]
+            if connection.concerns(key, destination):
+                found.connections[row].append(connection)
+            elif key in groups and destination.port == key.port and groups[key].has(connection):
+                found.connections[row].append(replace(connection, first_port=key.port))
+            else:
                 continue
-            found.connections[row].append(connection)
             if is_enough is not None and is_enough(row, connection):
                 undecided.discard(row)
         if not undecided:

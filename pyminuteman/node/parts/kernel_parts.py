@@ -23,6 +23,7 @@ from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.controller.kernel.rules_keeper import RuleSet, RulesKeeper
 from pyminuteman.controller.kernel.shortcuts import Shortcuts
+from pyminuteman.controller.kernel.twins import Twins
 from pyminuteman.controller.second_chance.runner import SecondChance
 from pyminuteman.host.client_sources import usable_networks
 from pyminuteman.host.connections.tracked_connections import TrackingBackend
@@ -134,12 +135,15 @@ def reconciler(
     masquerade = config.host.masquerade
     engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
     retrying = keeper = shortcuts = None
+    twins = Twins()
 
     def tell(text: str) -> None:
         emit("host", f"{name}: {text}" if name else text, {"namespace": name})
 
     def open_table(scope: Scope, drain: DrainPolicy | None) -> IPVSTable:
-        backend = TrackingBackend(netns) if kernel is None else kernel
+        backend = TrackingBackend(netns, lambda: twins.groups) if kernel is None else kernel
+        if kernel is None and drain is not None:  # the other table only reads
+            twins.backend = backend
         return IPVSTable(scope=scope, drain=drain, backend=backend, shuffle=Random())  # noqa: S311 - no secret
 
     sweeper = FlowSweeper(tell, name=name, netns=netns, limiter=limiter)
@@ -174,6 +178,7 @@ def reconciler(
         resets=Resets(tell, netns, limiter) if kernel is None else None,
         sweeper=None if retrying is None else sweeper,
         adoptions=host.adoptions if host is not None and host.settings.parts.masquerade else None,
+        twins=twins,
         ledger=Ledger(ledger or config.node.state_directory / FILE_NAME),
         options=config.ipvs,
         emit=emit,

@@ -239,6 +239,7 @@ def make_interfaces(request: Request, host: Host, loop: Loop) -> Interfaces:
     connections = ConnectionWatch(
         host.connection_reader, round_trips=runner.round_trips, refusing=states.refusing, own=states.own_connections
     )
+    connections.leave_out(lambda: loop.reconciler.groups)
     notices = Notices(runner.membership, configurator, host.journal)
     common = CommonSettings(runner.membership, config)
     status = StatusReader(
@@ -251,6 +252,9 @@ def make_interfaces(request: Request, host: Host, loop: Loop) -> Interfaces:
         outcomes=lambda: connections.reading.backends,
         dns_metrics=names.metrics if names else dict,
         reporters=[host_fault_problems, notices.problems, common.problems],
+    )
+    status.reporters.append(
+        lambda: common.lacking_ports(key for key, row in runner.state.resolutions.items() if row.vip.settings.more_ports)
     )
     if names:
         status.reporters += [names.problems, partial(name_collisions, configurator, names)]

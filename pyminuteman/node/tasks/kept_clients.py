@@ -15,6 +15,7 @@ from typing import Final, NoReturn
 
 import trio
 
+from pyminuteman._util.port_ranges import joined, texts
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.controller.floating.keeper import LanKeeper
 from pyminuteman.controller.floating.neighbours import Neighbours
@@ -22,7 +23,6 @@ from pyminuteman.controller.floating.peers import Peers
 from pyminuteman.controller.floating.segment import Segment, in_thread
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filter.sets import Port
 from pyminuteman.host.interfaces.messages import NEW_ADDRESS
 from pyminuteman.host.interfaces.route_map import read_routing, watch_routing
 from pyminuteman.host.interfaces.routing import Hop
@@ -30,7 +30,7 @@ from pyminuteman.host.kernel_calls import netlink
 from pyminuteman.host.setup import HostSetup
 from pyminuteman.host.trace.kernel import route_to
 from pyminuteman.host.way_back import probes, settings
-from pyminuteman.host.way_back.plan import Attachment, Neighbour, Offer, Plan, routed_elsewhere
+from pyminuteman.host.way_back.plan import Attachment, Neighbour, Offer, Plan, Ports, routed_elsewhere
 from pyminuteman.node.tasks.lost_ways import LostWays
 from pyminuteman.node.tasks.published_ports import PublishedPorts
 from pyminuteman.vips.choosing.client_addresses import Containers, WayBack, WaysBack
@@ -65,7 +65,7 @@ class KeptClients:
         self._plan = Plan()
         self._fault, self._error = _NOT_YET, ""
         self._ways_back = WaysBack()
-        self._desired: tuple[DesiredState | None, frozenset[str], frozenset[Port]] = None, frozenset(), frozenset()
+        self._desired: tuple[DesiredState | None, frozenset[str], frozenset[Ports]] = None, frozenset(), frozenset()
         self._has_news = trio.Event()
         self._published = PublishedPorts(keeper, runner.parts.builder.table, peers)
         self._lost_ways = LostWays(peers)
@@ -221,18 +221,21 @@ class KeptClients:
         returning_udp = frozenset(address for address in returning if ways[address].is_source)
         return Plan(attachments, self._neighbours.all(), returning, returning_udp, *self._read_vips())
 
-    def _read_vips(self) -> tuple[frozenset[str], frozenset[Port]]:
+    def _read_vips(self) -> tuple[frozenset[str], frozenset[Ports]]:
         state = self._runner.state
         if state is not self._desired[0]:
-            containers, insisting = set(), set()
+            containers: set[str] = set()
+            kept: dict[tuple[str, str], list[tuple[int, int]]] = {}
             for key, resolution in state.resolutions.items():
                 if not isinstance(key.host, str) or key.host not in self._peers:
                     continue
                 if resolution.vip.settings.keeps_clients:
-                    insisting.add(Port(key.host, key.protocol.name.lower(), key.port))
+                    kept.setdefault((key.host, key.protocol.name.lower()), []).extend(resolution.vip.ports)
                 for backend in resolution.vip.backends:
                     if (place := place_of_backend(resolution.vip, backend, state.own_addresses)) != backend.key:
                         containers.add(place.address)
+            # Two VIPs may overlap, which the elements of a set must not.
+            insisting = (Ports(*place, text) for place, ranges in kept.items() for text in texts(joined(ranges)))
             self._desired = state, frozenset(containers), frozenset(insisting)
         return self._desired[1:]
 

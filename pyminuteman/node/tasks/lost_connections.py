@@ -57,6 +57,7 @@ class LostConnections:
         """Reset the connections that have left with an address."""
         served = self._reconciler.served or ()
         targets = [(key.address, key.port) for key in served if key.address == address and key.protocol is Protocol.TCP]
+        targets += ((address, 0) for group in self._reconciler.groups if group.key.address == address)
         try:
             flows = await trio.to_thread.run_sync(_forget, address_family(address), targets, device)
         except HostSetupError as error:

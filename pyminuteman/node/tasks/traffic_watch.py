@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from itertools import cycle
 from typing import Final, NoReturn, Protocol
 
@@ -10,6 +10,7 @@ import trio
 
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.ipvs import Counters, IPVSError, ServiceKey
+from pyminuteman.ipvs.port_groups import PortGroup, added
 from pyminuteman.ipvs.traffic_history import INTERVAL_SECONDS, TrafficHistory
 
 _READINGS_PER_SAMPLE: Final = 2
@@ -22,6 +23,15 @@ class CountersReader(Protocol):
     """A reader of counters, such as :class:`pyminuteman.ipvs.netlink.NetlinkBackend`. Used by one thread at a time."""
 
     def counters(self) -> Mapping[ServiceKey, Counters]: ...
+
+
+def _with_twins(counters: Mapping[ServiceKey, Counters], groups: Collection[PortGroup]) -> Mapping[ServiceKey, Counters]:
+    if not groups:
+        return counters
+    merged = dict(counters)
+    for group in groups:
+        merged[group.key] = added(merged.get(group.key, Counters()), merged.pop(group.twin, Counters()))
+    return merged
 
 
 async def watch_traffic(
@@ -41,6 +51,6 @@ async def watch_traffic(
             _log.debug("traffic counters cannot be read: %s", error)
         else:
             if is_sample:
-                history.add(counters, clock())
+                history.add(_with_twins(counters, table.groups), clock())
             table.compare(counters.keys(), served)
         await trio.sleep_until(began + INTERVAL_SECONDS / _READINGS_PER_SAMPLE)

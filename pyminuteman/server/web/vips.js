@@ -67,6 +67,13 @@ function places(vip) {
   return [...own, ...vip.host_ports].map((place) => `${vip.protocol}://${place}`).join(", ") || vip.vip;
 }
 
+// What the title does not say of that.
+function furtherPlaces(vip) {
+  const ports = vip.settings.more_ports ?? [];
+  const parts = [vip.name || vip.host_ports.length ? places(vip) : "", ports.length ? `also at port ${ports.join(", ")}` : ""];
+  return parts.filter(Boolean).join(", ");
+}
+
 // What a link may call a VIP by, the most exact first.
 const CALLED = [
   (vip) => [vip.vip, vip.name],
@@ -201,7 +208,7 @@ class Line {
     set(this.element, "data-state", vipWord(vip));
     setText(this.name, vip.name || vip.vip);
     setText(this.title, vip.title);
-    setText(this.address, vip.name || vip.host_ports.length ? places(vip) : "");
+    setText(this.address, furtherPlaces(vip));
     setText(this.dnsName, vip.dns_name ?? "");
     this.dns.hidden = !vip.dns_name;
     setText(this.counts, counted([vip]));

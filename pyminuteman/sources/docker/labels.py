@@ -164,9 +164,16 @@ class _Reader:
                 (f"{prefix}{min(values)}", f"it belongs to no VIP: add {shown(prefix + 'vip')}=tcp://ADDRESS:PORT")
             )
         settings = {name: value for name, value in values.items() if name in SETTINGS}
+        if vip is not None and (rest := self._rest_of_range(f"{prefix}vip")):
+            settings["more_ports"] = ",".join(filter(None, (*rest, settings.get("more_ports"))))
         return LabelGroup(
             prefix, (*labelled, *listens), values.get("port", ""), values.get("weight", ""), settings, values.get("backup", "")
         )
+
+    def _rest_of_range(self, label: str) -> list[str]:
+        """The ports after the first, if a valid label has a range."""
+        value = dict(self.valid)[FRAMEWORK, self._name, "", label]
+        return list(map(str, parse_vip(vip_document(value, FRAMEWORK), "").settings.more_ports)) if "-" in value else []
 
     def _key(self, label: str, value: str) -> VIPKey | None:
         place = (FRAMEWORK, self._name, "", label)

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 from math import inf
 from typing import Final
 
@@ -17,6 +18,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.naming.names import vip_name
 from pyminuteman.vips.policy import Refusal, RefusalReason
+from pyminuteman.vips.ports import ftp_warning, overlaps
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 from pyminuteman.vips.shown import with_title
 from pyminuteman.vips.table.failures import count_working, explained
@@ -148,6 +150,7 @@ def of_claims(observation: Observation) -> Found:
         yield "unaddressed", f"{name} has no address: {why}. See names.ipv4_range and names.ipv6_range"
     yield from _missing_tags(observation)
     yield from _without_ops(observation)
+    yield from _of_ports(observation)
     yield from _bouncing(observation)
     yield from _publishing(observation)
 
@@ -214,6 +217,17 @@ def _without_ops(observation: Observation) -> Found:
     for text in texts[:LISTED_MAX]:
         yield "ops", text
     yield from rest("ops", len(texts), "VIPs are served without their flag ops")
+
+
+def _of_ports(observation: Observation) -> Found:
+    resolutions = observation.desired.resolutions.values()
+    special = [resolution.vip for resolution in resolutions if resolution.twins]
+    if not special:
+        return
+    yield from (("ports", text) for text in islice(filter(None, map(ftp_warning, special)), LISTED_MAX))
+    hosts = {vip.key.host for vip in special}
+    beside = (resolution.vip for resolution in resolutions if resolution.vip.key.host in hosts)
+    yield from (("conflict", str(overlap)) for overlap in islice(overlaps(beside), LISTED_MAX))
 
 
 def _bouncing(observation: Observation) -> Found:

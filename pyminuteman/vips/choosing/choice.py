@@ -52,7 +52,8 @@ class Choice(NamedTuple):
 
 def are_interchangeable(settings: VIPSettings) -> bool:
     """Whether all backends of a VIP get the same kinds of client, and no client belongs to one."""
-    return settings.scheduler in _EVEN_SCHEDULERS and settings.persistence is None
+    is_sticky = settings.persistence is not None or bool(settings.more_ports)
+    return settings.scheduler in _EVEN_SCHEDULERS and not is_sticky
 
 
 def is_no_last_resort(backend: Backend, standing: Standing) -> bool:

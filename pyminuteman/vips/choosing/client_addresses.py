@@ -9,12 +9,13 @@ from typing import Final, NamedTuple
 
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.vips.choosing.places import place_of_backend
+from pyminuteman.vips.choosing.places import place_inside, place_of_backend
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 _NO_NODE: Final = "no node of 0.12.0 or later with this floating address has the backend's address on that LAN"
 _OTHER_SOURCE: Final = "a UDP server that listens on all addresses would answer outside clients from another address"
 _PUBLISHED: Final = 'it is a container behind the proxy of its published port. Give the VIP client_address = "keep"'
+_THROUGH_PROXY: Final = "with more_ports, a container of this host must publish each port under its own number"
 _SCTP: Final = 'SCTP is masqueraded unless the VIP has client_address = "keep"'
 
 type Containers = Mapping[VIPKey, Mapping[BackendKey, BackendKey]]
@@ -76,6 +77,8 @@ class WaysBack:
             return ""
         is_container = place_of_backend(vip, backend, here) != backend.key
         if backend.address in here and not is_container:
+            if place_inside(backend, here) and vip.settings.more_ports:
+                return _THROUGH_PROXY
             return _PUBLISHED if backend.key in self.containers.get(vip.key, ()) else ""
         if self.fault:
             return self.fault

@@ -30,4 +30,6 @@ def place_of_backend(vip: VIP, backend: Backend, own_addresses: Container[str]) 
         return backend.key
     if backend.local.family != backend.key.family:
         return backend.key
+    if vip.settings.more_ports and backend.local.port != backend.port:  # no port of such a VIP can change
+        return backend.key
     return place_inside(backend, own_addresses) or backend.key

@@ -61,15 +61,19 @@ class SetUp(NamedTuple):
         masquerade: "auto" or "none". With "tracked" it is "none" too, but conntrack is on, as the package's sysctls have it.
         network: "lan", or one of these. With "two", the host's own backends are at its second interface. With "lo", its route
             to INNER_SERVER has an address of lo as its source. With "tunnel", that route leads through a tunnel.
+        has_ranges: Whether its VIPs have ``more_ports``, and their clients connect to those. That is a set-up of its own,
+            because sticky VIPs give the host's programs another source address.
     """
 
     announce: str
     guard: bool
     masquerade: str
     network: str = "lan"
+    has_ranges: bool = False
 
     def __str__(self) -> str:
-        return f"{self.announce}-{'guard' if self.guard else 'open'}-{self.masquerade}-{self.network}".removesuffix("-lan")
+        name = f"{self.announce}-{'guard' if self.guard else 'open'}-{self.masquerade}-{self.network}".removesuffix("-lan")
+        return name + "-ranges" * self.has_ranges
 
 
 class Vip(NamedTuple):
@@ -78,23 +82,29 @@ class Vip(NamedTuple):
     version: int
     backend: str
     port: int
+    first_port: int = 0
+    """If it has one, ``port`` lies in a range of its ``more_ports``."""
 
     @property
     def server_port(self) -> int:
-        return self.port + 1000 if self.forward == MASQUERADE else self.port
+        return self.port + 1000 if self.forward == MASQUERADE and not self.first_port else self.port
 
     @property
     def host_port(self) -> int | None:
         """The port of the host that leads to it. docs/how-to/host-port.md says which VIPs can have none."""
-        return self.port + 2000 if self.forward == MASQUERADE and self.protocol != "sctp" else None
+        can_have_one = self.forward == MASQUERADE and self.protocol != "sctp" and not self.first_port
+        return self.port + 2000 if can_have_one else None
 
     @property
     def published_port(self) -> int | None:
         """The port of the host that the engine maps to the container. Only masquerading can change the port."""
-        return self.port + 3000 if self.forward == MASQUERADE and self.backend == "container" else None
+        if self.forward != MASQUERADE or self.backend != "container":
+            return None
+        return self.first_port or self.port + 3000
 
 
 VIPS = [Vip(*kind, port) for port, kind in enumerate(product(FORWARDS, PROTOCOLS, VERSIONS, BACKENDS), 1100)]
+RANGED_VIPS = [vip._replace(port=10 * vip.port + 5, first_port=vip.port) for vip in VIPS if vip.protocol != "sctp"]
 
 
 class Way(NamedTuple):
@@ -206,7 +216,7 @@ class Site:
 
     def __init__(self, set_up: SetUp, directory: Path, stack: ExitStack) -> None:
         self.set_up, self._stack = set_up, stack
-        self.vips = VIPS
+        self.vips = self._all_vips = RANGED_VIPS if set_up.has_ranges else VIPS
         """Those that have clients."""
         self.vip_addresses = _IN_THEIR_OWN_RANGE if set_up.announce in {"address", "route"} else _ON_THE_LAN
         self.cluster = stack.enter_context(DaemonCluster(len(MACHINES), directory, ipv6=True))
@@ -214,7 +224,7 @@ class Site:
         self._announce()
         self.servers = Servers()
         stack.callback(self.servers.close)
-        for vip in VIPS:
+        for vip in self._all_vips:
             self._serve(vip)
         for protocol, version in product(PROTOCOLS, VERSIONS):
             self._listen(HOST, protocol, version, self._closed_address(protocol, version), CLOSED_PORT, CLOSED_PORT)
@@ -324,21 +334,25 @@ class Site:
         if vip.protocol == "tcp":
             address = _ANY[vip.version]
         self._listen(machine, vip.protocol, vip.version, address, vip.server_port, vip.port)
+        if vip.first_port:  # only the check uses it
+            self._listen(machine, vip.protocol, vip.version, address, vip.first_port, 0)
         if vip.published_port:  # Docker's proxy, which only the check may use
             self._listen(HOST, vip.protocol, vip.version, address_of(HOST, vip.version), vip.published_port, 0)
 
     # The daemon
 
     def _listen_text(self, vip: Vip) -> str:
-        return f"{vip.protocol}://{place(self.vip_addresses[vip.version], vip.port)}"
+        return f"{vip.protocol}://{place(self.vip_addresses[vip.version], vip.first_port or vip.port)}"
 
     def _entry(self, vip: Vip) -> str:
         address, _ = self.backend_of(vip)
-        backend = f'address = "{address}", port = {vip.server_port}'
+        port = vip.first_port or vip.server_port
+        backend = f'address = "{address}", port = {port}'
         if vip.published_port:  # as the Docker source lists it
             own = address_of(HOST, vip.version)
-            backend = f'address = "{own}", port = {vip.published_port}, local = "{place(address, vip.server_port)}"'
-        return f'[[vip]]\nlisten = "{self._listen_text(vip)}"\nforward = "{vip.forward}"\nbackend = [{{ {backend} }}]\n'
+            backend = f'address = "{own}", port = {vip.published_port}, local = "{place(address, port)}"'
+        more = f'more_ports = ["{vip.port - 5}-{vip.port + 3}"]\n' if vip.first_port else ""
+        return f'[[vip]]\nlisten = "{self._listen_text(vip)}"\nforward = "{vip.forward}"\nbackend = [{{ {backend} }}]\n{more}'
 
     def _configure(self) -> None:
         set_up, addresses = self.set_up, list(self.vip_addresses.values())
@@ -350,7 +364,7 @@ class Site:
             "masquerade": "auto" if set_up.masquerade == "auto" else "none",
         }
         lines = ["[host]", *(f"{key} = {json.dumps(value)}" for key, value in host.items()), "[host.ports]"]
-        for vip in VIPS:
+        for vip in self._all_vips:
             if vip.host_port:
                 door = place(address_of(HOST, vip.version), vip.host_port)
                 lines.append(f'"{door}" = "{self._listen_text(vip)}"')
@@ -359,7 +373,7 @@ class Site:
         contacts = next(line for line in text.splitlines() if line.startswith("contacts"))
         own = f'[node]\naddresses = ["{address_of(HOST, 6)}"]'
         path.write_text(text.replace(contacts, "contacts = []").replace("[node]", own) + "\n".join(lines))
-        self.cluster.say(HOST, "".join(map(self._entry, VIPS)))
+        self.cluster.say(HOST, "".join(map(self._entry, self._all_vips)))
 
     def status(self) -> dict:
         return self.cluster.ask(HOST, "/v1/status")
