@@ -48,18 +48,18 @@ def run_on(cluster: DaemonCluster, node: int, words: Sequence[str], *, check: bo
     return done.stdout
 
 
-def _service(cluster: DaemonCluster, node: int, address: str) -> tuple[str | None, list[str]]:
+def _service(cluster: DaemonCluster, node: int, address: str, port: int = VIP_PORT) -> tuple[str | None, list[str]]:
     """The scheduler of a VIP in a host's kernel, and the lines of its backends."""
     with cluster.namespaces.inside(node):
         listing = Path("/proc/thread-self/net/ip_vs").read_text()
     service = bytes(map(int, address.split("."))).hex().upper()
-    found = re.search(rf"(?m)^TCP +{service}:{VIP_PORT:04X} (\S+).*\n((?: +->.*\n)*)", listing)
+    found = re.search(rf"(?m)^TCP +{service}:{port:04X} (\S+).*\n((?: +->.*\n)*)", listing)
     return (found[1], found[2].splitlines()) if found else (None, [])
 
 
-def serving(cluster: DaemonCluster, node: int, address: str) -> int:
+def serving(cluster: DaemonCluster, node: int, address: str, port: int = VIP_PORT) -> int:
     """How many backends of a VIP have a weight in a host's kernel."""
-    return sum(int(row.split()[3]) > 0 for row in _service(cluster, node, address)[1])
+    return sum(int(row.split()[3]) > 0 for row in _service(cluster, node, address, port)[1])
 
 
 def scheduler_of(cluster: DaemonCluster, node: int, address: str) -> str | None:

@@ -22,13 +22,19 @@ _READY_SECONDS = 60.0
 _POLL_SECONDS = 1.0  # an emulated processor takes long for each look
 
 
+def lane_port(lane: Lane) -> int:
+    """That of its VIPs. With further ports, it must be the servers' own."""
+    return SERVER_PORT if lane.has_ranges else VIP_PORT
+
+
 def document(lane: Lane, backends: Sequence[str]) -> str:
     """A daemon's VIPs. Each unused one has its own backends, which do not run and are not checked."""
 
     def vip(listen: str, port: int, *settings: str) -> str:
-        places = json.dumps([f"{address}:{port}" for address in backends])
+        places = json.dumps([f"{address}:{SERVER_PORT if lane.has_ranges else port}" for address in backends])
         switch = [] if lane.second_chance else ["second_chance = false"]
-        return "\n".join(["[[vip]]", f'listen = "{listen}:{VIP_PORT}"', f"backend = {places}", *switch, *settings, ""])
+        switch += ['more_ports = ["40000-49999"]'] if lane.has_ranges else []
+        return "\n".join(["[[vip]]", f'listen = "{listen}:{lane_port(lane)}"', f"backend = {places}", *switch, *settings, ""])
 
     text = vip(f"tcp://{VIP}", SERVER_PORT) + vip(f"udp://{VIP}", SERVER_PORT)
     for port, address in enumerate(lane.vips, SERVER_PORT - len(lane.vips)):
@@ -100,7 +106,7 @@ class Paths:
             return self._cluster.address(self._hosts[name]), SERVER_PORT
         if load.target == "server" or name == "direct":
             return self._backends[0], SERVER_PORT
-        return VIP, VIP_PORT
+        return VIP, lane_port(LANES[name])
 
     def _add_container(self, name: str) -> None:
         host, container = self._namespace(name, "host"), self._namespace(name, "container")
@@ -128,7 +134,7 @@ class Paths:
     def _is_ready(self, name: str) -> bool:
         cluster, host, lane = self._cluster, self._hosts[name], LANES[name]
         time.sleep(_POLL_SECONDS)
-        if serving(cluster, host, VIP) != len(_SERVERS):
+        if serving(cluster, host, VIP, lane_port(lane)) != len(_SERVERS):
             return False
         routes = run_on(cluster, host, ["ip", "route", "show", "table", "local"])
         if not set(lane.vips).issubset(routes.split()):

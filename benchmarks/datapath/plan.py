@@ -18,6 +18,8 @@ class Lane:
     second_chance: bool = False
     vips: tuple[str, ...] = (VIP,)
     has_udp: bool = True
+    has_ranges: bool = False
+    """Whether each VIP has 10,000 further ports."""
 
 
 LANES = {
@@ -28,6 +30,10 @@ LANES = {
     "nft-retry": Lane("pyminuteman", "nft", second_chance=True),
     "nft": Lane("pyminuteman, no second chance", "nft"),
     "nft-many": Lane("pyminuteman, 1,000 VIPs", "nft", second_chance=True, vips=MANY_VIPS),
+    "nft-range": Lane("pyminuteman, more_ports", "nft", second_chance=True, has_ranges=True),
+    "nft-ranges": Lane(
+        "pyminuteman, 100 VIPs with more_ports", "nft", second_chance=True, vips=MANY_VIPS[:100], has_ranges=True
+    ),
     "iptables-retry": Lane("pyminuteman, iptables", "iptables", second_chance=True),
     "iptables": Lane("pyminuteman, iptables, no second chance", "iptables"),
 }

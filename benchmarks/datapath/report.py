@@ -114,7 +114,8 @@ def markdown(data: Mapping[str, Any]) -> str:
 def readme_doubts(data: Mapping[str, Any]) -> list[str]:
     """Why the README may not show this run. A run in which a request failed has no results at all."""
     measured = data.get("samples", {}).get("connection", {})
-    return [f"The lane `{lane}` has fewer than {ROUNDS} rounds." for lane in LANES if len(measured.get(lane, ())) < ROUNDS]
+    short = (lane for lane in _IN_OVERVIEW if len(measured.get(lane, ())) < ROUNDS)
+    return [f"The lane `{lane}` has fewer than {ROUNDS} rounds." for lane in short]
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:

@@ -95,6 +95,12 @@ def group_at(groups: Iterable[PortGroup], key: ServiceKey) -> PortGroup | None:
     return next((group for group in alike if has_port(group.ranges, key.port)), None)
 
 
+def is_further_port(groups: Iterable[PortGroup], connection: Connection) -> bool:
+    """Whether a connection goes to a group, and not to its first port."""
+    alike = (group for group in groups if group.key.address == connection.virtual)
+    return any(group.has(connection) and group.key.port != connection.virtual_port for group in alike)
+
+
 # One set of counters
 
 

@@ -83,7 +83,7 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, packet_filter: str) -> Iterator[Site]:
+def site(tmp_path: Path, packet_filter: str) -> Iterator[Site]:  # noqa: ARG001 - it chooses the host's tools
     with Lan(tmp_path, 1) as lan, ExitStack() as stack:
         yield Site(lan, stack)
 

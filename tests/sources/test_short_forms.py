@@ -125,7 +125,7 @@ def test_a_tunnel_needs_a_backend_of_its_own_family():
     ("listen", "backend", "words"),
     [
         ("tcp://11.0.0.1:80,443", [], '["tcp://11.0.0.1:80", ...]'),
-        ("tcp://[fd11::1]:80-82", [], "one item for each port"),
+        ("tcp://[fd11::1]:80;82", [], "one item for each port"),
         (PORTS, "web..lan:80", "neither a host name"),
         (PORTS, [{"address": "db:81", "port": 82}], "remove one of them"),
     ],

@@ -41,6 +41,7 @@ EXAMPLES = {
     "prefer": ("Rack", "Rack", "Rack", "prefers Rack"),
     "title": ("007 yes", "007 yes", "007 yes", 'title "007 yes"'),
     "client_address": ("keep", "keep", "Keep", "keeps client addresses"),
+    "more_ports": ([443, "81-89"], ["81-89", "443"], "443, 81-89", "more ports 81-89,443"),
 }
 RELEASED_ENTRIES = {
     "vip/732e584660689aec": b"\x97\x06\xa811.0.0.1P\x96\xa2rr(<\xa0\x02\xcb@>\x00\x00\x00\x00\x00\x00\xa0\xa4file\x00",

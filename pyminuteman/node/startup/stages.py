@@ -32,6 +32,7 @@ from pyminuteman.host.journal import Journal
 from pyminuteman.host.masquerading import masquerading_of
 from pyminuteman.host.setup import HostSetup
 from pyminuteman.ipvs import IPVSError, NetlinkBackend, TableBackend
+from pyminuteman.ipvs.port_groups import is_further_port
 from pyminuteman.kv.lapses import LapsingStore
 from pyminuteman.membership import Membership
 from pyminuteman.membership.driver.trio_driver import has_run_before, knows_of_others, mute_join_warning
@@ -239,7 +240,7 @@ def make_interfaces(request: Request, host: Host, loop: Loop) -> Interfaces:
     connections = ConnectionWatch(
         host.connection_reader, round_trips=runner.round_trips, refusing=states.refusing, own=states.own_connections
     )
-    connections.leave_out(lambda: loop.reconciler.groups)
+    connections.leave_out(lambda connection: is_further_port(loop.reconciler.groups, connection))
     notices = Notices(runner.membership, configurator, host.journal)
     common = CommonSettings(runner.membership, config)
     status = StatusReader(

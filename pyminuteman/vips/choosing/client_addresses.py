@@ -77,9 +77,7 @@ class WaysBack:
             return ""
         is_container = place_of_backend(vip, backend, here) != backend.key
         if backend.address in here and not is_container:
-            if place_inside(backend, here) and vip.settings.more_ports:
-                return _THROUGH_PROXY
-            return _PUBLISHED if backend.key in self.containers.get(vip.key, ()) else ""
+            return self._proxy_before(vip, backend, here)
         if self.fault:
             return self.fault
         way = WayBack() if is_container else self.hosts.get(str(vip.key.host), {}).get(backend.address, WayBack(_NO_NODE))
@@ -88,3 +86,9 @@ class WaysBack:
         if vip.key.protocol is Protocol.UDP and not way.is_source:
             return _OTHER_SOURCE
         return _SCTP if vip.key.protocol is Protocol.SCTP else ""
+
+    def _proxy_before(self, vip: VIP, backend: Backend, here: Container[str]) -> str:
+        """The obstacle of a backend that this host reaches at its own address."""
+        if place_inside(backend, here) and vip.settings.more_ports:
+            return _THROUGH_PROXY
+        return _PUBLISHED if backend.key in self.containers.get(vip.key, ()) else ""

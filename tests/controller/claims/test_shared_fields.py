@@ -39,6 +39,7 @@ OF_SETTINGS = {
     "prefer": "zone",
     "title": "shop",
     "client_address": "keep",
+    "more_ports": ["81-89"],
 }
 LOCAL = {"container_address", "published_ports", "is_found_inside", "check"}
 
@@ -68,7 +69,9 @@ def test_a_setting_arrives(name):
 
 
 def test_all_fields_arrive_together():
-    assert_arrives(Backend(**OF_BACKEND), VIPSettings(**OF_SETTINGS | {"client_address": "auto"}))  # "keep" excludes "route"
+    assert_arrives(
+        Backend(**OF_BACKEND), VIPSettings(**OF_SETTINGS | {"client_address": "auto", "more_ports": ()})
+    )  # they exclude others
 
 
 OF_ALL_FIELDS = OF_BACKEND | {

@@ -12,6 +12,7 @@ from pyminuteman.controller.kernel.sync_steps import SyncResult
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.kernel_calls.nfnetlink import Flow
 from pyminuteman.ipvs import ApplyReport, Destination, ForwardingMethod, Plan, Service, ServiceFlags, ServiceKey, Snapshot
+from pyminuteman.ipvs.port_groups import PortGroup
 from tests.controller.kernel_rig import API, WEB, reconciling, vip
 from tests.support.virtual_time import on_virtual_clock
 
@@ -101,3 +102,12 @@ async def test_the_search_is_repeated_when_the_host_or_conntrack_works_again(mon
         assert await conntrack.take() == set()
         rig.host.audit = lambda *_: True  # it puts an address back
         assert await conntrack.take() == {WEB}
+
+
+def test_the_further_ports_of_a_vip_are_searched_and_no_others() -> None:
+    group = PortGroup(DNS, 1, ((80, 89),))
+    (search,) = searches(Snapshot.of({Service(DNS): [Destination(*BACKEND)]}), [DNS], [group])
+    assert (DNS.address, 0) in search.targets()
+    ends = (85, DNS.address), (85, BACKEND[0]), (99, DNS.address)
+    flows = [Flow(17, CLIENT, (DNS.address, port), (server, port), is_masqueraded=True) for port, server in ends]
+    assert list(map(search.may_be_stranded, flows)) == [True, False, False]

@@ -28,7 +28,7 @@ class Reader:
 
 class Table:
     def __init__(self) -> None:
-        self.served = frozenset({WEB})
+        self.served, self.groups = frozenset({WEB}), frozenset()
         self.told: list[tuple[set[ServiceKey], frozenset[ServiceKey]]] = []
 
     def compare(self, there: AbstractSet[ServiceKey], served: frozenset[ServiceKey]) -> None:

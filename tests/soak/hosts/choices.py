@@ -50,6 +50,7 @@ WITHOUT_A_STEP: Final = {
     "vip.framework": "It is only a part of the name.",
     "vip.title": "It changes nothing in a kernel or on a host.",
     "vip.client_address": "It would leave out the servers that have no node. kernel/test_kept_clients.py has it.",
+    "vip.more_ports": "The servers here have ports of their own. kernel/test_more_ports.py changes it on a running node.",
     "backend.local": "It needs a container engine's port mapping, which the tests with Docker have.",
     "host.export": "Its routes carry no traffic without a routing daemon, which the test of the page on BGP has.",
     "host.drain_export": "It only changes those routes.",
