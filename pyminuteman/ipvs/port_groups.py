@@ -6,8 +6,8 @@ IPVS remembers a client's server for each service, and only a service with a fir
 1. The twin copies that service's destinations with port 0, which keeps the port that the client has asked for.
 2. The packet filter marks the packets for the ports, and a mark wins over an address (ip_vs_service_find in ip_vs_ctl.c).
    Without the filter's rules, the service at the first port goes on alone.
-3. The twin's *labels* are destinations of weight 0 at the group's own address. One names the first port, and the others the
-   ranges, with their last port as the upper threshold. So the kernel's table alone says whose twin it is, and what to mark.
+3. The twin's *labels* are destinations of weight 0 at the group's own address. Each begins a range, and its thresholds
+   have the first port and the range's end. So the kernel's table alone says whose twin it is, and what to mark.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from pyminuteman._util.port_ranges import Ranges, has_port
+from pyminuteman.addresses import PORT_MAX
 from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.service import Protocol, ServiceKey
@@ -28,6 +29,8 @@ MARK, MASK = 0x4000_0000, 0xC0FF_FF03
 GROUPS_MAX: Final = 2048
 """Of one protocol and address family."""
 _UDP: Final = 0b100
+_ABOVE: Final = 100_000
+"""The kernel wants an upper threshold above the lower one. This leaves the port readable in a listing."""
 
 
 class PortGroup(NamedTuple):
@@ -43,8 +46,10 @@ class PortGroup(NamedTuple):
 
     def labels(self) -> list[Destination]:
         route = ForwardingMethod.ROUTE  # IPVS looks for its masqueraded destinations among the sources of packets
-        pairs = (0, self.key.port), *self.ranges
-        return [Destination(self.key.address, port, 0, route, upper_threshold=last) for port, last in pairs]
+        return [
+            Destination(self.key.address, port, 0, route, upper_threshold=_ABOVE + last, lower_threshold=self.key.port)
+            for port, last in self.ranges or [(self.key.port, 0)]
+        ]
 
     def has(self, connection: Connection) -> bool:
         """Whether a connection to the group's address is one to its ports."""
@@ -78,14 +83,18 @@ def marked_services(table: Snapshot) -> list[ServiceKey]:
     return list(filter(is_twin, keys))
 
 
+def _is_label(row: Destination) -> bool:
+    return not row.weight and 0 < row.lower_threshold <= PORT_MAX < _ABOVE <= row.upper_threshold <= _ABOVE + PORT_MAX
+
+
 def groups_in(table: Snapshot) -> dict[ServiceKey, PortGroup]:
     """The twins of a table."""
     found = {}
     for twin in marked_services(table):
-        labels = [row for row in table.destinations(twin) if row.upper_threshold and not row.weight]
-        for name in (row for row in labels if not row.port):
-            key = ServiceKey(Protocol.UDP if twin.mark & _UDP else Protocol.TCP, name.address, name.upper_threshold)
-            found[key] = PortGroup(key, twin.mark, tuple((row.port, row.upper_threshold) for row in labels if row.port))
+        if labels := list(filter(_is_label, table.destinations(twin))):
+            key = ServiceKey(Protocol.UDP if twin.mark & _UDP else Protocol.TCP, labels[0].address, labels[0].lower_threshold)
+            ranges = ((row.port, row.upper_threshold - _ABOVE) for row in labels if row.upper_threshold > _ABOVE)
+            found[key] = PortGroup(key, twin.mark, tuple(ranges))
     return found
 
 
@@ -122,7 +131,7 @@ def _with_twin(own: ServiceStatistics, twin: ServiceStatistics) -> ServiceStatis
     copies = {row.address: counted for row, counted in twin.destinations.items() if not row.port}
     rows = dict(own.destinations.items())
     for row, one in rows.items():
-        if other := copies.get(row.address):
+        if row.port == own.service.key.port and (other := copies.get(row.address)):
             rows[row] = DestinationStatistics(
                 added(one.counters, other.counters), added(one.rates, other.rates), added(one.connections, other.connections)
             )

@@ -1,8 +1,8 @@
 """The ports of VIPs that have several, and what their services need for that. Pure.
 
 The kernel gives a persistent TCP service at port 21 the port 20 and all unprivileged ports of its address, for FTP
-(ip_vs_service_find in net/netfilter/ipvs/ip_vs_ctl.c). So a masqueraded one is never persistent itself. Its twin is
-(:mod:`pyminuteman.ipvs.port_groups`). The only other such case is port 0, which no VIP has.
+(ip_vs_service_find in net/netfilter/ipvs/ip_vs_ctl.c). So a masqueraded one is never persistent. With ``more_ports``, its
+twin is (:mod:`pyminuteman.ipvs.port_groups`), and otherwise it hashes. The only other such case is port 0, which no VIP has.
 """
 
 from collections.abc import Iterable, Iterator
@@ -67,7 +67,7 @@ def ftp_warning(vip: VIP) -> str:
         return ""
     return (
         f"{vip.key} leads only to port 21, so the data connections of FTP are refused. "
-        'Give it the servers\' passive ports, as in more_ports = ["30000-30099"]'
+        'Give it the servers\' passive ports in place of persistence, as in more_ports = ["30000-30099"]'
     )
 
 

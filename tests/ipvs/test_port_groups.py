@@ -29,6 +29,12 @@ def test_the_table_alone_says_whose_twin_a_service_is() -> None:
     assert [group_at([GROUP], ServiceKey.udp("198.18.0.1", port)) for port in (3799, 3798)] == [GROUP, None]
 
 
+def test_a_twin_without_ports_keeps_its_name_beside_a_server_at_the_vips_own_address() -> None:
+    retired, own, former = GROUP._replace(ranges=()), Destination("198.18.0.1", 1812), Destination("10.0.0.1", 8080, 0)
+    twin, rows = twin_of(retired, RADIUS, [own, former], None, ())
+    assert (len(rows), groups_in(Snapshot.of({twin: rows}))) == (2, {RADIUS.key: retired})
+
+
 def test_marks_are_distinct_until_none_is_left() -> None:
     taken: set[ServiceKey] = set()
     for port in range(1, GROUPS_MAX + 1):

@@ -63,9 +63,11 @@ class Site:
 
     def sessions(self) -> dict[str, tuple[str, socket.socket]]:
         """For each server, a client and its open connection."""
-        made = ((source, *self.connect(source)) for source in (self.new_client(), self.new_client()))
-        found = {server: (source, end) for source, end, server in made}
-        assert sorted(found) == self.lan.backends
+        found: dict[str, tuple[str, socket.socket]] = {}
+        while len(found) < len(self.lan.backends):
+            end, server = self.connect(source := self.new_client())
+            if found.setdefault(server, (source, end))[1] is not end:
+                end.close()
         return found
 
     def ranges(self) -> dict[int, tuple]:
@@ -98,13 +100,16 @@ def is_alive(end: socket.socket) -> bool:
 def test_a_sticky_vip_at_port_21_leads_only_there_until_it_gets_more_ports(site: Site) -> None:
     lan, sticky = site.lan, "persistence = { timeout = 300 }"
     site.start(site.vip(sticky))
-    sessions = site.sessions()
-    for server, (source, _) in sessions.items():
-        assert [site.server_of(source, port) for port in (FIRST, FIRST, FURTHER, OTHER, 20)] == [server, server, "", "", ""]
+    servers = {source: site.server_of(source) for source in SOURCES[:12]}
+    assert set(servers.values()) == set(lan.backends)
+    for source, server in servers.items():
+        assert [site.server_of(source, port) for port in (FIRST, FURTHER, OTHER, 20)] == [server, "", "", ""]
     assert "more_ports" in str(site.problems())
 
     lan.say(site.vip(sticky, RANGE))
-    lan.until(lambda: all(site.server_of(source, FURTHER) == server for server, (source, _) in sessions.items()), "it works")
+    lan.until(lambda: site.server_of(SOURCES[-1], FURTHER), "the range works")
+    sessions = site.sessions()
+    assert all(site.server_of(source, FURTHER) == server for server, (source, _) in sessions.items())
     assert (site.server_of(SOURCES[0], OTHER), site.problems()) == ("", [])
 
     lan.say(site.vip())
@@ -123,7 +128,9 @@ def test_a_drain_keeps_sessions_and_a_cut_ends_them_at_all_ports(site: Site, sch
     drained, other = site.lan.backends
     source, control = site.sessions()[drained]
     site.order(f"drain backend {drained}:{FIRST}")
-    site.lan.until(lambda: "quiesced" in site.order("backends"), "it drains")
+    site.lan.until(
+        lambda: "-x 1" in site.command("ipvs export --with-thresholds").partition(f"{drained}:0 ")[2][:40], "it drains"
+    )
     assert {site.connect(site.new_client())[1] for _ in range(12)} == {other}
     data, server = site.connect(source, FURTHER)
     assert server == drained

@@ -49,6 +49,7 @@ def test_ranges_behave_like_sets_of_ports() -> None:
         ({"listen": "udp://198.18.0.1:10000-20000"}, ("10001-20000",)),
         ({"listen": "udp://[fd00::1]:1812 - 1813", "more_ports": [3799, "1814"]}, ("1813-1814", "3799")),
         ({"listen": "udp://198.18.0.1:53-53"}, ()),
+        (vip_document("udp://radius:1812-1813"), ("1813",)),
         ({"listen": "tcp://198.18.0.1:80", "more_ports": 443}, ("443",)),
         ({"listen": "tcp://198.18.0.1:80", "more_ports": []}, ()),
         (
@@ -106,13 +107,14 @@ def test_each_overlap_is_named_once() -> None:
     assert "both have port 30000" in str(next(overlaps(vips)))
 
 
-def test_no_masqueraded_service_at_port_21_is_persistent_itself() -> None:
+def test_no_masqueraded_service_at_port_21_is_persistent() -> None:
     web, door = VIP.tcp(ADDRESS, 80, BACKENDS, STICKY), ServiceKey.tcp(HOST, 21)
     for resolution in resolved(VIP.tcp(ADDRESS, 21, BACKENDS, STICKY)), resolved(web, host_port=door):
-        ((key, ranges, persistence, _),) = resolution.twins
-        assert (key.port, ranges, persistence) == (21, ((21, 21),), STICKY.persistence)
-        assert all((service.persistence is None) == (service.key == key) for service, _ in resolution.services)
+        kinds = {service.key.port: (service.scheduler, service.persistence) for service, _ in resolution.services}
+        assert kinds == {21: ("mh", None)} | ({80: ("wlc", STICKY.persistence)} if resolution.vip is web else {})
         assert bool(ftp_warning(resolution.vip)) == (resolution.vip is not web)
+    ((first_choice, _),) = resolved(VIP.tcp(ADDRESS, 21, BACKENDS, replace(STICKY, scheduler="fo"))).services
+    assert (first_choice.scheduler, first_choice.persistence) == ("fo", None)
     routed = resolved(VIP.tcp(ADDRESS, 21, BACKENDS, replace(STICKY, forward=ForwardingMethod.ROUTE)))
     assert (routed.twins, routed.services[0][0].persistence) == ((), STICKY.persistence)
 

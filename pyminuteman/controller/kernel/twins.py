@@ -100,7 +100,8 @@ class Twins:
         assert service is not None
         there = Snapshot(self._there)
         before = there.service(group.twin) or service
-        stopped = {row.address for row in rows if not row.weight} - (wanted.failing if wanted else frozenset())
+        stopped = {row.address for row in rows if not row.weight and row.port == group.key.port}
+        stopped -= wanted.failing if wanted else frozenset()
         held = stopped.intersection(row.address for row in there.destinations(group.twin) if row.weight)
         if held and group.key.protocol is Protocol.TCP:  # rule 4
             held.intersection_update(address for address, counted in self._connections(group).items() if counted.active)
@@ -115,7 +116,7 @@ class Twins:
         assert self.backend is not None
         with suppress(NoSuchService):
             rows = self.backend.statistics(group.twin)[group.twin].destinations
-            return {row.address: counted.connections for row, counted in rows.items()}
+            return {row.address: counted.connections for row, counted in rows.items() if not row.port}
         return {}
 
     def _carry_out(self, backend: TableBackend, entries: dict[bytes, Entry]) -> None:

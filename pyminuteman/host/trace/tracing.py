@@ -116,7 +116,7 @@ def services(netns: str | None) -> Sequence[ServiceKey]:
 def _rows(key: ServiceKey, netns: str | None) -> dict[Endpoint, Destination] | None:
     with IPVSTable(scope=Scope.services(()), netns=netns) as table:
         if group := group_at(groups_in(table.snapshot()).values(), key):
-            return _by_endpoint((row for row in table[group.twin] if row.address != key.address), key.port)
+            return _by_endpoint((row for row in table[group.twin] if not row.port), key.port)
         for port in (key.port, 0):  # a service with port 0 takes every port
             with suppress(NoSuchService):
                 return _by_endpoint(table[ServiceKey(key.protocol, key.address, port)], key.port)

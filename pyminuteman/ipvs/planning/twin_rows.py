@@ -30,7 +30,9 @@ def twin_of(
     factor = _FACTOR if held and scheduler in _BY_SHARE else 1
     copies = []
     for row in rows:
+        if row.port != group.key.port:  # it drains from the time when the VIP had only one port
+            continue
         weight = min(row.weight, 1) if service.scheduler in _WEIGHTED else row.weight
-        copy = replace(row, port=0 if row.port == group.key.port else row.port, weight=weight * factor)
+        copy = replace(row, port=0, weight=weight * factor)
         copies.append(replace(copy, weight=1, upper_threshold=1) if row.address in held else copy)
     return Service(group.twin, scheduler, flags, persistence), [*copies, *group.labels()]

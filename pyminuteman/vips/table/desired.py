@@ -36,7 +36,7 @@ from pyminuteman.vips.table.name_records import NameRecord as NameRecord
 from pyminuteman.vips.table.one_packet import Masquerading, without_lossy_ops
 from pyminuteman.vips.table.slow_start import SlowStarts
 from pyminuteman.vips.table.sorted_map import SortedMap
-from pyminuteman.vips.table.together import with_twins
+from pyminuteman.vips.table.together import with_own_ports
 
 _PROXY_SECONDS: Final = 5.0
 """Docker can restart with another setting, and Nomad's tasks with it, without any change of a claim."""
@@ -448,7 +448,7 @@ class DesiredTable:
             resolution = without_lossy_ops(resolution, self.masquerading, here)
             if ports := self._ports_by_vip.get(key):
                 resolution = _with_host_ports(resolution, ports)
-            resolution = with_twins(resolution, here)
+            resolution = with_own_ports(resolution, here)
             if before is not None:
                 resolution = _reuse_unchanged(before, resolution)
             if resolution is not before:
