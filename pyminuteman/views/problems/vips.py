@@ -221,7 +221,7 @@ def _without_ops(observation: Observation) -> Found:
 
 def _of_ports(observation: Observation) -> Found:
     resolutions = observation.desired.resolutions.values()
-    special = [resolution.vip for resolution in resolutions if resolution.twins]
+    special = [vip for resolution in resolutions if (vip := resolution.vip).settings.more_ports or vip.settings.persistence]
     if not special:
         return
     yield from (("ports", text) for text in islice(filter(None, map(ftp_warning, special)), LISTED_MAX))
