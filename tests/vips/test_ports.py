@@ -111,7 +111,7 @@ def test_no_masqueraded_service_at_port_21_is_persistent() -> None:
     web, door = VIP.tcp(ADDRESS, 80, BACKENDS, STICKY), ServiceKey.tcp(HOST, 21)
     for resolution in resolved(VIP.tcp(ADDRESS, 21, BACKENDS, STICKY)), resolved(web, host_port=door):
         kinds = {service.key.port: (service.scheduler, service.persistence) for service, _ in resolution.services}
-        assert kinds == {21: ("mh", None)} | ({80: ("wlc", STICKY.persistence)} if resolution.vip is web else {})
+        assert kinds == {21: ("sh", None)} | ({80: ("wlc", STICKY.persistence)} if resolution.vip is web else {})
         assert bool(ftp_warning(resolution.vip)) == (resolution.vip is not web)
     ((first_choice, _),) = resolved(VIP.tcp(ADDRESS, 21, BACKENDS, replace(STICKY, scheduler="fo"))).services
     assert (first_choice.scheduler, first_choice.persistence) == ("fo", None)

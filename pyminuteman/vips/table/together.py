@@ -39,4 +39,5 @@ def _by_hash(service: Service) -> Service:
     """A service that keeps a client on one server without persistence."""
     if service.scheduler == "fo":
         return replace(service, persistence=None)
-    return Service(service.key, "sh" if service.scheduler == "sh" else "mh", ServiceFlags.SH_FALLBACK)
+    # The kernels of Raspberry Pi OS have no mh.
+    return Service(service.key, "mh" if service.scheduler == "mh" else "sh", ServiceFlags.SH_FALLBACK)
