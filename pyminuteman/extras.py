@@ -19,8 +19,9 @@ EXTRAS: Final = {
     "client": ("httpx2", "anyio", "msgspec"),
     "dns": ("dns",),
     "etcd": ("httpx2", "anyio"),
+    "grpc": ("h2",),
     "sources": ("httpx2", "anyio", "h11", "yaml"),
-    "daemon": ("click", "rich", "httpx2", "anyio", "h11", "yaml", "dns", "starlette", "jinja2", "msgspec"),
+    "daemon": ("click", "rich", "httpx2", "anyio", "h11", "yaml", "dns", "h2", "starlette", "jinja2", "msgspec"),
 }
 """The modules that each extra of ``pyproject.toml`` installs."""
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[1]
-EXTRAS: Final = ("cli", "sources", "etcd", "dns", "daemon")
+EXTRAS: Final = ("cli", "sources", "etcd", "dns", "grpc", "daemon")
 """Those that users install."""
 
 

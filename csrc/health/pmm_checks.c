@@ -33,6 +33,7 @@ struct pmm_checks {
 	int epoll, wake, bell; /* the last two are eventfds: for the thread, and for the caller */
 	struct pmm_spare spare;
 	struct pmm_agenda agenda;
+	struct pmm_rests rests;
 	struct pmm_check **by_id;
 	uint32_t ids;
 	struct pmm_link news;
@@ -82,7 +83,7 @@ static double patience(const struct pmm_check *check)
 	if (!is_going_on && !check->talk.has_texts)
 		return 0;
 	if (is_going_on && check->talk.has_texts && check->talk.size >= PMM_SHORT_REPLY)
-		return 0; /* or the server would send the rest of a large page meanwhile */
+		return 0; /* or the server would fill our memory with a large page meanwhile */
 	return fmin(BATCH_SECONDS, check->order.routine.interval * BATCH_FRACTION);
 }
 
@@ -142,6 +143,8 @@ static void note(struct pmm_check *check, int outcome, double now)
 
 static void end_run(struct pmm_checks *c, struct pmm_check *check)
 {
+	if (check->order.dialogue.reads_the_rest && check->talk.size && !check->talk.is_closed_by_server)
+		pmm_rests_adopt(&c->rests, check, clock_now());
 	/* Closing is not enough: while a child that is about to call exec has a copy, epoll would go on reporting it. */
 	if (check->events)
 		epoll_ctl(c->epoll, EPOLL_CTL_DEL, check->socket, NULL);
@@ -178,7 +181,7 @@ static void conclude(struct pmm_checks *c, struct pmm_check *check, int outcome,
 static int keep_waiting(struct pmm_checks *c, struct pmm_check *check, double now)
 {
 	bool has_sent = check->talk.is_connected && check->talk.sent == check->order.dialogue.message_size;
-	struct epoll_event event = { .events = has_sent ? EPOLLIN : EPOLLOUT, .data.ptr = check };
+	struct epoll_event event = { .events = has_sent ? EPOLLIN : EPOLLOUT, .data.u64 = (uintptr_t)check };
 	double place_until = check->began + check->order.dialogue.place;
 
 	if (event.events != check->events &&
@@ -194,22 +197,17 @@ static int keep_waiting(struct pmm_checks *c, struct pmm_check *check, double no
 /* Follows what the socket of a running check has said. An answer that is there counts, however late it is read. */
 static void proceed(struct pmm_checks *c, struct pmm_check *check, int outcome)
 {
-	const struct pmm_talk *talk = &check->talk;
 	double now = clock_now();
 
 	if (outcome == PMM_GOING_ON || outcome == PMM_ENDED)
 		check->result.replied = now - check->began;
-	/* Closing before the rest of a reply has come would reset the connection, and servers log that. */
-	if (talk->is_known)
-		check->deadline =
-			talk->size < PMM_SHORT_REPLY ? fmin(check->deadline, now + check->order.dialogue.linger) : now;
-	if (outcome != EALREADY && outcome != PMM_GOING_ON) {
+	if (check->talk.is_known || (outcome != EALREADY && outcome != PMM_GOING_ON)) {
 		conclude(c, check, outcome, now);
 	} else if (now >= check->deadline) {
 		conclude(c, check, PMM_NO_ANSWER, now);
 	} else if (keep_waiting(c, check, now)) {
 		conclude(c, check, PMM_NOT_MADE + errno, now);
-	} else if (outcome == PMM_GOING_ON && !talk->is_known) {
+	} else if (outcome == PMM_GOING_ON) {
 		note(check, outcome, now);
 		announce(c, check);
 	}
@@ -232,15 +230,26 @@ static double step(struct pmm_checks *c)
 	struct epoll_event events[STEP_MAX];
 	struct pmm_check *check;
 	int count = agenda->running ? epoll_wait(c->epoll, events, STEP_MAX, 0) : 0;
-	double now;
+	double now, due;
 
-	for (int i = 0; i < count; i++)
-		proceed(c, events[i].data.ptr, pmm_connect_outcome(events[i].data.ptr));
+	for (int i = 0; i < count; i++) {
+		if (events[i].data.u64 & PMM_IS_REST) {
+			pmm_rests_read(&c->rests, events[i].data.u64, clock_now());
+			continue;
+		}
+		check = (struct pmm_check *)(uintptr_t)events[i].data.u64;
+		proceed(c, check, pmm_connect_outcome(check));
+	}
 	now = clock_now();
 	if (c->ring_at <= now)
 		ring(c);
 	if (count == STEP_MAX)
 		return 0;
+	for (int i = 0; pmm_rests_due(&c->rests) <= now; i++) {
+		if (i == STEP_MAX)
+			return 0;
+		pmm_rests_look(&c->rests, now);
+	}
 	for (int i = 0; agenda->timer_count && agenda->timers[1].at <= now; i++) {
 		if (i == STEP_MAX)
 			return 0;
@@ -260,7 +269,8 @@ static double step(struct pmm_checks *c)
 	}
 	c->lacks_room = agenda->waiting > 0 && c->unread <= UNREAD_MAX;
 	pmm_close(&c->spare.socket);
-	return agenda->timer_count ? fmin(agenda->timers[1].at, c->ring_at) : c->ring_at;
+	due = fmin(c->ring_at, pmm_rests_due(&c->rests));
+	return agenda->timer_count ? fmin(agenda->timers[1].at, due) : due;
 }
 
 /* Returns NAN once the thread must end. */
@@ -302,6 +312,7 @@ static void close_all(struct pmm_checks *c)
 	for (uint32_t id = 0; id < c->ids; id++)
 		if (c->by_id[id])
 			pmm_close(&c->by_id[id]->socket);
+	pmm_rests_close(&c->rests);
 	pmm_close(&c->spare.socket);
 	pmm_close(&c->epoll);
 	pmm_close(&c->wake);
@@ -378,9 +389,11 @@ int pmm_checks_new(struct pmm_checks **out, int has_thread, uint32_t seed)
 	pthread_mutex_init(&c->lock, NULL);
 	pmm_link_init(&c->news);
 	pmm_agenda_init(&c->agenda);
+	pmm_link_init(&c->rests.all);
+	c->rests.agenda = &c->agenda;
 	pthread_mutex_lock(&everyone_lock);
 	pmm_link_append(&everyone, &c->link);
-	c->epoll = epoll_create1(EPOLL_CLOEXEC);
+	c->rests.epoll = c->epoll = epoll_create1(EPOLL_CLOEXEC);
 	error = c->epoll < 0 ? -errno : 0;
 	if (!error && has_thread)
 		error = start_thread(c);

@@ -31,6 +31,9 @@ enum pmm_outcome {
 
 enum { PMM_REPLY_MAX = 131072 };
 
+/* How much of the rest of a reply is read, for how long, and after which pause the connection is half closed. */
+enum { PMM_REST_MAX = 2097152, PMM_REST_MILLISECONDS = 500, PMM_REST_PAUSE_MILLISECONDS = 50 };
+
 /* The result that is no news, and how the check repeats after it. */
 struct pmm_routine {
 	double interval; /* from the end of a check to the start of the next; 0 if every result is news */
@@ -49,7 +52,9 @@ struct pmm_dialogue {
 	uint32_t start_size;   /* what the usual reply starts with */
 	uint32_t part_size;    /* what it contains */
 	uint8_t awaits_reply;
-	double linger;  /* how long to wait after a known reply for the server to close the connection */
+	uint8_t acknowledges_at_once; /* otherwise it saves packets by holding its acknowledgements back */
+	uint8_t reads_the_rest;       /* whether the server may finish its reply after the check has ended */
+
 	double place;   /* for how long the check holds a place; 0 if it needs none */
 	double tick;    /* it starts at a multiple of this, together with others; 0 for the tick of checks that only connect */
 	uint8_t resets; /* whether it answers with a reset once the server has closed the connection */

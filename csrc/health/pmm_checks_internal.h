@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * What the parts of the checks share. pmm_checks.c has the loop, pmm_agenda.c decides which check comes next, and
- * pmm_connect.c makes the system calls of one check. */
+ * What the parts of the checks share. pmm_checks.c has the loop, pmm_agenda.c decides which check comes next,
+ * pmm_connect.c makes the system calls of one check, and pmm_rest.c reads what its server writes after that. */
 #ifndef PMM_CHECKS_INTERNAL_H
 #define PMM_CHECKS_INTERNAL_H
 
@@ -99,7 +99,7 @@ void pmm_agenda_release(struct pmm_agenda *agenda, struct pmm_check *check);
 
 /* -- one connection ----------------------------------------------------------------------------------------------------- */
 
-/* A longer reply is read only as far as it is needed. */
+/* A longer reply is kept only as far as it is needed. */
 enum { PMM_SHORT_REPLY = 4096 };
 
 /* The socket of a check that has ended, for the next one. */
@@ -115,5 +115,26 @@ void pmm_connect_drop_reply(struct pmm_check *check);
 void pmm_connect_end(struct pmm_check *check, struct pmm_spare *spare);
 /* Closes a descriptor unless it is -1, and sets it to -1. */
 void pmm_close(int *descriptor);
+void pmm_reset_on_close(int socket);
+
+/* -- the rests of replies ----------------------------------------------------------------------------------------------- */
+
+/* This bit in the data of an epoll event tells a rest from a check. No pointer from malloc has it. */
+enum { PMM_IS_REST = 1 };
+
+struct pmm_rests {
+	struct pmm_link all;
+	int epoll;
+	struct pmm_agenda *agenda; /* in which each rest counts as running, because it holds a descriptor */
+};
+
+/* Takes the socket away from the check, unless memory is short. */
+void pmm_rests_adopt(struct pmm_rests *rests, struct pmm_check *check, double now);
+void pmm_rests_read(struct pmm_rests *rests, uint64_t event, double now);
+/* When pmm_rests_look has to be called, which may be INFINITY. Each call serves one connection. */
+double pmm_rests_due(const struct pmm_rests *rests);
+void pmm_rests_look(struct pmm_rests *rests, double now);
+/* It leaves epoll alone, which a child process shares with its parent. */
+void pmm_rests_close(struct pmm_rests *rests);
 
 #endif

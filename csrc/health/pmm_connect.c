@@ -27,6 +27,11 @@ void pmm_close(int *descriptor)
 	*descriptor = -1;
 }
 
+void pmm_reset_on_close(int socket)
+{
+	setsockopt(socket, SOL_SOCKET, SO_LINGER, &RESET, sizeof(RESET));
+}
+
 static union address address_of(const struct pmm_order *order)
 {
 	union address to = { .v6 = { .sin6_family = order->is_ipv6 ? AF_INET6 : AF_INET, .sin6_port = htons(order->port) } };
@@ -164,8 +169,9 @@ static int open_socket(struct pmm_check *check, struct pmm_spare *spare)
 
 int pmm_connect_begin(struct pmm_check *check, struct pmm_spare *spare)
 {
+	const struct pmm_dialogue *dialogue = &check->order.dialogue;
 	/* A message carries the acknowledgement that is held back, which saves a packet. */
-	bool holds_back = check->order.is_half_open || check->order.dialogue.message_size;
+	bool holds_back = check->order.is_half_open || (dialogue->message_size && !dialogue->acknowledges_at_once);
 	int outcome;
 
 	if (open_socket(check, spare))
@@ -187,7 +193,7 @@ void pmm_connect_end(struct pmm_check *check, struct pmm_spare *spare)
 	bool is_reusable = check->order.is_half_open && check->socket >= 0;
 
 	if (check->order.dialogue.resets && check->talk.is_closed_by_server)
-		setsockopt(check->socket, SOL_SOCKET, SO_LINGER, &RESET, sizeof(RESET));
+		pmm_reset_on_close(check->socket);
 	/* This is done before closing too: a child process that is about to call exec may have a copy of the socket. */
 	if (is_reusable && connect(check->socket, &nowhere, sizeof(nowhere)))
 		is_reusable = false;

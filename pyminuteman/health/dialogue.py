@@ -1,11 +1,17 @@
 """A check that sends a message over TCP and judges the reply. Trio or the thread in C moves the bytes."""
 
+import socket
+from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 import trio
 
 REPLY_MAX_BYTES: Final = 131072
 """A reply ends here, for trio as for C (``PMM_REPLY_MAX``)."""
+REST_MAX_BYTES: Final = 2 << 20
+REST_SECONDS: Final = 0.5
+"""These two limit :func:`read_the_rest`. An ordinary page fits, and an endless one has ended before the next check begins."""
+REST_PAUSE_SECONDS: Final = 0.05
 
 
 class KnownTexts(NamedTuple):
@@ -49,3 +55,27 @@ async def converse(check: Dialogue, stream: trio.abc.Stream) -> None:
             raise
         reply += piece
         has_ended = not piece or len(reply) == REPLY_MAX_BYTES
+
+
+async def read_the_rest(stream: trio.abc.Stream, sock: trio.socket.SocketType, *, closes_first: bool = False) -> None:
+    """Discard what a server writes after the check has its result, until it closes the connection. C does the same.
+
+    Closing earlier would answer those bytes with a reset, and servers log that. A server that pauses may be waiting for us, so
+    we then close only our half (RFC 9112, 9.6). Doing that at once would make many servers give the request up.
+
+    The result stands, so this raises nothing, and ends early if the check is cancelled or its time runs out.
+    """
+    ends_at, size, is_waiting_for_us = trio.current_time() + REST_SECONDS, 0, closes_first
+    with suppress(trio.BrokenResourceError, OSError):
+        while size < REST_MAX_BYTES:
+            seconds_left = min(ends_at, trio.current_effective_deadline()) - trio.current_time()
+            if seconds_left <= 0:
+                return
+            if is_waiting_for_us:
+                sock.shutdown(socket.SHUT_WR)
+            with trio.move_on_after(min(seconds_left, REST_PAUSE_SECONDS), shield=True) as pause:
+                piece = await stream.receive_some()
+                if not piece:
+                    return
+                size += len(piece)
+            is_waiting_for_us = pause.cancelled_caught

@@ -5,8 +5,10 @@ from typing import Final
 
 END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
 _CHUNKED: Final = re.compile(rb"\ntransfer-encoding:[^\n]*chunked", re.IGNORECASE)
-_LENGTH: Final = re.compile(rb"\ncontent-length:[ \t]*([0-9]{1,18})", re.IGNORECASE)
-_CHUNK_SIZE: Final = re.compile(rb"(?:\r?\n)?([0-9a-fA-F]{1,15})[^\n]*\n")
+_LENGTH: Final = re.compile(rb"\ncontent-length:[ \t]*0*([0-9]{1,18})", re.IGNORECASE)
+_CHUNK_SIZE: Final = re.compile(rb"(?:\r?\n)?([0-9a-fA-F]++)[ \t]*+(?:;[^\n]*+|\r)?\n")
+"""A size has any number of digits, and only extensions may follow it (RFC 9112, 7.1 and 7.1.1)."""
+_COMPRESSED: Final = re.compile(rb"\n(?:content|transfer)-encoding:[^\n]*?\b(gzip|deflate|compress|br|zstd)\b", re.IGNORECASE)
 
 
 def body_of(answer: bytes | bytearray) -> tuple[bytes, bool]:
@@ -20,9 +22,15 @@ def body_of(answer: bytes | bytearray) -> tuple[bytes, bool]:
         while line := _CHUNK_SIZE.match(answer, at):
             if not (size := int(line[1], 16)):
                 return bytes(body), True
-            at = line.end() + size
+            at = min(line.end() + size, len(answer))
             body += answer[line.end() : at]
         return bytes(body), False
     if length := _LENGTH.search(head):
         return bytes(answer[at : at + int(length[1])]), len(answer) >= at + int(length[1])
     return bytes(answer[at:]), False
+
+
+def compression_of(answer: bytes) -> str:
+    """The name of the body's compression (RFC 9110, 8.4.1), or nothing."""
+    found = _COMPRESSED.search(END_OF_HEAD.split(answer, maxsplit=1)[0])
+    return found[1].decode().lower() if found else ""

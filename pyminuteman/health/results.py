@@ -6,9 +6,11 @@ from typing import Final
 
 NOT_MADE: Final = "the check could not be made"
 """How the reason begins when the fault is this host's, not the backend's."""
-_ANSWERED: Final = re.compile(r"\S+: answered \d{3}")
-_SERVER_ERROR: Final = re.compile(r"\S+: answered 5\d\d(?:$|;)")
-_WRONG_REQUEST: Final = re.compile(r"\S+: answered (?!429)[34]\d\d(?:$|;|, a redirect)")
+_BEFORE_STATUS: Final = r"\S+: answered (?:[A-Z_]+ \(like )?"
+"""An answer of gRPC names the status that it counts as: ``answered NOT_SERVING (like 503)``."""
+_ANSWERED: Final = re.compile(_BEFORE_STATUS + r"\d{3}")
+_SERVER_ERROR: Final = re.compile(_BEFORE_STATUS + r"5\d\d\)?(?:$|;)")
+_WRONG_REQUEST: Final = re.compile(_BEFORE_STATUS + r"(?!429)[34]\d\d\)?(?:$|;|, a redirect)")
 """A 3xx or a 4xx is about the request (RFC 9110, 15.4 and 15.5). But 429 is about the server's load (RFC 6585, 4)."""
 
 

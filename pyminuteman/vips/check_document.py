@@ -9,10 +9,10 @@ from typing import Any, Final
 from pyminuteman._util.urls import HIDDEN
 from pyminuteman.parsing import typed
 from pyminuteman.parsing.fields import Invalid, Place, as_table, get, short
-from pyminuteman.vips.health_check import SECRET_FIELDS, HealthCheck, InvalidHealthCheck, without_secrets
+from pyminuteman.vips.health_check import KINDS_WITH_STATUS, SECRET_FIELDS, HealthCheck, InvalidHealthCheck, without_secrets
 
-SHORT_FORMS: Final = "syn, tcp, udp, http:/PATH, https:/PATH, dns:NAME or exec:/PROGRAM"
-_TEXTS: Final = ("method", "host", "sni", "ca_file", "cert_file", "name", "type")
+SHORT_FORMS: Final = "syn, tcp, udp, http:/PATH, https:/PATH, grpc[:SERVICE], grpcs[:SERVICE], dns:NAME or exec:/PROGRAM"
+_TEXTS: Final = ("method", "host", "sni", "ca_file", "cert_file", "name", "type", "service")
 _TYPES: Final = {**dict.fromkeys(_TEXTS, str), "port": int, "rise": int, "fall": int, "verify": bool}
 _TIMES: Final = ("interval", "fast_interval", "timeout")
 CHECK_KEYS: Final = frozenset({"kind", "statuses", "send_hex", "expect", "expect_hex", *_TIMES, *SECRET_FIELDS, *_TYPES})
@@ -64,10 +64,13 @@ def _of_text(text: str, place: Place) -> dict[str, Any]:
         raise Invalid(
             place, 'check is not a valid table, such as { kind = "http", path = "/health" }; strings in it need quotes'
         )
+    if kind in KINDS_WITH_STATUS and rest.startswith("//"):
+        form = f"{kind}:/PATH" if kind.startswith("http") else f"{kind} or {kind}:SERVICE"
+        raise Invalid(place, f"the check names a host; each backend is checked at its own address, so write {form}")
     if kind in {"http", "https"}:
-        if rest.startswith("//"):
-            raise Invalid(place, f"the check names a host; each backend is checked at its own address, so write {kind}:/PATH")
         return {"kind": kind, "path": rest or "/"}
+    if kind in {"grpc", "grpcs"}:
+        return {"kind": kind, "service": rest.strip()}
     if kind == "dns":
         return {"kind": kind, "name": rest.strip()}
     if kind == "exec":

@@ -10,6 +10,7 @@ from typing import Final
 
 from pyminuteman._system.paths import is_missing
 from pyminuteman._util.urls import hide_arguments
+from pyminuteman.extras import MissingExtra, check_extra
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 
 SERVICE_USER: Final = "minuteman"
@@ -17,7 +18,9 @@ SERVICE_USER: Final = "minuteman"
 
 
 def require_files(check: HealthCheck) -> None:
-    """Raise InvalidHealthCheck if the check's program or one of its files is of no use here."""
+    """Raise InvalidHealthCheck if the check's program or one of its files is of no use here, or its extra is missing."""
+    if check.kind in {"grpc", "grpcs"}:
+        _require_extra(check)
     for program in check.command[:1]:
         if not (Path(program).is_file() and os.access(program, os.X_OK)):
             shown = hide_arguments(program)
@@ -39,6 +42,13 @@ def require_files(check: HealthCheck) -> None:
             raise InvalidHealthCheck("ca_file", f"{check.ca_file!r} cannot be loaded: {error.strerror}") from None
     if check.cert_file:
         _require_certificate(check)
+
+
+def _require_extra(check: HealthCheck) -> None:
+    try:
+        check_extra("grpc")
+    except MissingExtra as error:
+        raise InvalidHealthCheck("kind", f"{check.kind!r} cannot be used, because {error}") from None
 
 
 def _require_certificate(check: HealthCheck) -> None:

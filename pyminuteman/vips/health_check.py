@@ -18,16 +18,22 @@ DNS_TYPES: Final = {"A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "PTR": 12, "MX": 15, 
 """The numbers are those of RFC 1035, 3596 and 2782."""
 _COMMON: Final = ("port", "interval_seconds", "fast_interval_seconds", "timeout_seconds", "rise", "fall")
 _HTTP: Final = (*_COMMON, "path", "method", "host", "statuses", "headers", "expect")
+_GRPC: Final = (*_COMMON, "service", "host", "headers")
+_TLS: Final = ("sni", "ca_file", "cert_file", "key_file", "verify")
 FIELDS_OF_KINDS: Final[Mapping[str, tuple[str, ...]]] = {
     "": (),
     "syn": _COMMON,
     "tcp": (*_COMMON, "send", "expect"),
     "udp": (*_COMMON, "send", "expect"),
     "http": _HTTP,
-    "https": (*_HTTP, "sni", "ca_file", "cert_file", "key_file", "verify"),
+    "https": (*_HTTP, *_TLS),
+    "grpc": _GRPC,
+    "grpcs": (*_GRPC, *_TLS),
     "dns": (*_COMMON, "name", "type"),
     "exec": (*_COMMON, "command"),
 }
+KINDS_WITH_STATUS: Final = frozenset({"http", "https", "grpc", "grpcs"})
+"""Their answers have a status of HTTP, or count as one."""
 SECRET_FIELDS: Final = frozenset({"path", "headers", "send", "command", "key_file"})
 _WORD: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}"  # RFC 9110, 5.6.2
 _LABELS: Final = r"(?=.{1,253}$)[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
@@ -62,7 +68,7 @@ class HealthCheck:
     """
 
     kind: str
-    """``syn``, ``tcp``, ``udp``, ``http``, ``https``, ``dns``, ``exec``, or empty for no check."""
+    """``syn``, ``tcp``, ``udp``, ``http``, ``https``, ``grpc``, ``grpcs``, ``dns``, ``exec``, or empty for no check."""
     port: int | None = None
     """The port to check, if that is not the backend's own."""
     interval_seconds: float | None = None
@@ -101,6 +107,8 @@ class HealthCheck:
     cert_file: str = ""
     """The client certificate to show. It has the key too, unless ``key_file`` is set."""
     key_file: str = field(default="", repr=False)
+    service: str = ""
+    """The service that a gRPC check asks about. By default it asks about the whole server."""
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
@@ -129,6 +137,7 @@ class HealthCheck:
             fast_interval_seconds: float | None = None,
             cert_file: str = "",
             key_file: str = "",
+            service: str = "",
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -166,7 +175,9 @@ class HealthCheck:
 
     def __str__(self) -> str:
         """``http:/primary at port 8008``, without anything that may be secret."""
-        detail = self.path.partition("?")[0] if self.kind.startswith("http") else self.name or "".join(self.command[:1])
+        detail = self.name or self.service or "".join(self.command[:1])
+        if self.kind.startswith("http"):
+            detail = self.path.partition("?")[0]
         return (self.kind or "none") + (f":{detail}" if detail else "") + (f" at port {self.port}" if self.port else "")
 
 
@@ -258,6 +269,7 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], Any], str]]] = {
     "send": _PAYLOAD,
     "expect": _PAYLOAD,
     "name": (_text(rf"\.|{_LABELS}"), "a DNS name, such as example.org"),
+    "service": (_text(r"[!-~]{1,255}"), "the name of a service, such as shop.v1.Orders"),
     "type": (_text("|".join(DNS_TYPES)), f"one of {', '.join(DNS_TYPES)}"),
     "command": (_command, "a list of an absolute path and its arguments"),
 }

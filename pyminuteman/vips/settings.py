@@ -16,7 +16,7 @@ from pyminuteman.parsing import typed
 from pyminuteman.parsing.fields import Invalid, Place, choice, get, seconds
 from pyminuteman.parsing.ipvs_words import FORWARD_WORDS, FORWARDS, read_flags, read_persistence, read_scheduler
 from pyminuteman.parsing.text import parse
-from pyminuteman.vips.check_document import plain_check, read_check
+from pyminuteman.vips.check_document import SHORT_FORMS, plain_check, read_check
 from pyminuteman.vips.model import DRAIN_MAX_SECONDS, RANGES_MAX, SLOW_START_MAX_SECONDS, InvalidVIPError, VIPSettings
 
 DEFAULTS: Final = VIPSettings()
@@ -133,7 +133,7 @@ SETTINGS: Final = (
         read=lambda row, place: read_check(row["check"], (*place, "check")),
         schema={
             "oneOf": [{"type": "string"}, {"$ref": "#/$defs/check"}],
-            "description": "syn, tcp, udp, http:/PATH, https:/PATH, dns:NAME, exec:/PROGRAM, a table, or empty for no check.",
+            "description": f"{SHORT_FORMS}, a table, or empty for no check.",
         },
         words=lambda settings: f"check {settings.check}",
         write=lambda settings: None if settings.check is None else plain_check(settings.check),

@@ -86,7 +86,7 @@ int main(void)
 		int count;
 
 		if (kind == ANSWERS)
-			order.dialogue = (struct pmm_dialogue){ "pingpongand", 4, 4, 3, 1, rand() % 2 * 0.002, 0.001 };
+			order.dialogue = (struct pmm_dialogue){ "pingpongand", 4, 4, 3, 1, rand() % 2, rand() % 2, 0.001 };
 		if (kind == ANSWERS && rand() % 2)
 			order.routine = (struct pmm_routine){ .interval = 0.01, .outcome = PMM_GOING_ON };
 		if (pmm_checks_order(checks, &order, 1, (uint32_t)(2 + rand() % 60), (uint32_t)(1 + rand() % 8)))

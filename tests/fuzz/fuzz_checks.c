@@ -99,7 +99,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 		.start_size = data[2] % TEXT_MAX,
 		.part_size = data[3] % TEXT_MAX,
 		.awaits_reply = !(data[0] & 4),
-		.linger = data[0] & 8 ? 60 : 0,
+		.reads_the_rest = (data[0] & 8) != 0,
 		.place = data[0] & 16 ? 60 : 1e-9,
 		.resets = data[0] & 32,
 	};

@@ -19,6 +19,8 @@ HTTP, HTTPS = {"kind": "http"}, {"kind": "https"}
         (" SYN ", HealthCheck("syn"), "syn"),
         ("https", HealthCheck("https"), "https:/"),
         ("http:/a?b=c", HealthCheck("http", path="/a?b=c"), "http:/a"),
+        ("grpc", HealthCheck("grpc"), "grpc"),
+        ("grpcs: shop.v1.Orders", HealthCheck("grpcs", service="shop.v1.Orders"), "grpcs:shop.v1.Orders"),
         ("dns: shop.test", HealthCheck("dns", name="shop.test"), "dns:shop.test"),
         ("exec:/bin/up", HealthCheck("exec", command=["/bin/up", "{address}", "{port}"]), "exec:/bin/up"),
         ({"kind": "exec", "command": "/bin/up 'a b'"}, HealthCheck("exec", command=["/bin/up", "a b"]), "exec:/bin/up"),
@@ -50,6 +52,8 @@ def test_a_check_is_read_and_written_back(written, check, shown):
     [
         (True, None, "is not a table or a string"),
         ("icmp", None, "is not a check: expected syn, tcp"),
+        ("grpc://10.0.0.5:50051", None, "write grpc or grpc:SERVICE"),
+        ({"kind": "grpc", "verify": False}, "verify", "it applies to https, grpcs"),
         ("tcp:80", None, "is not a check"),
         ("http:health", None, "path is not a slash"),
         ("http://10.0.0.5/health", None, "write http:/PATH"),

@@ -1,5 +1,5 @@
 """Further kinds of check.
 
 ``exchanges`` send a message over TCP, UDP or DNS, and ``refusals`` remembers their ICMP errors.
-``wrapped`` adds notes to any check.
+``grpc`` asks gRPC's health service. ``wrapped`` adds notes to any check.
 """

@@ -28,8 +28,6 @@ _SLACK_FRACTION: Final = 0.25
 """A run that is longer or shorter than the last by more than both of these is news: probes are timed by the round trip, and a
 timeout that comes late may be a stall of this process."""
 _NO_PACE: Final = Pace(0.0, 0.0, resets=False)
-_LINGER_SECONDS: Final = 0.05
-"""How long an HTTP server gets to finish its answer and close the connection, after its status line has decided."""
 
 
 class News(NamedTuple):
@@ -347,5 +345,8 @@ def _dialogue(check: HTTPCheck | StreamCheck, routine: Routine | FirstPasses | N
     known = routine.news.known if isinstance(routine, Routine) else KnownTexts()
     texts = check.message(), known.start, known.part
     awaits_reply = not check.passes(b"", has_ended=False)
-    linger_seconds = _LINGER_SECONDS if isinstance(check, HTTPCheck) else 0.0  # only its request asks the server to close
-    return ffi.from_buffer(b"".join(texts)), *map(len, texts), awaits_reply, linger_seconds, *pace
+    # A server holds later lines back until the first is acknowledged (RFC 9293, 3.7.4). If it then closes without having read
+    # our message, as scripts under inetd do, its kernel sends a reset and discards them (RFC 1122, 4.2.2.13).
+    acknowledges_at_once = bool(check.expect)
+    reads_the_rest = isinstance(check, HTTPCheck)  # only its request asks the server to close
+    return ffi.from_buffer(b"".join(texts)), *map(len, texts), awaits_reply, acknowledges_at_once, reads_the_rest, *pace

@@ -12,6 +12,7 @@ from pyminuteman.health.results import blames_the_server, is_refusal
 from pyminuteman.health.targets import is_http, needs_an_answer, target_of
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.choosing.places import possible_places
+from pyminuteman.vips.health_check import KINDS_WITH_STATUS
 from pyminuteman.vips.model import Backend, BackendKey
 from pyminuteman.vips.resolution import Resolution
 
@@ -62,7 +63,7 @@ def _by_result(resolution: Resolution, backend: Backend, steering: Steering, *, 
     words = finding_of(checks, pair).words
     if blames_the_server(words):
         return Answer.NOT_READY
-    if not any(claim.check_kind in {"http", "https"} for claim in resolution.claims):
+    if not any(claim.check_kind in KINDS_WITH_STATUS for claim in resolution.claims):
         return None  # no 5xx is to be expected
     if pair in checks.pending:
         return Answer.UNCHECKED

@@ -100,21 +100,21 @@ async def test_a_redirect_fails_with_an_example_that_passes_in_a_file_a_label_an
 
 @pytest.mark.trio
 @pytest.mark.parametrize(
-    ("answer", "passes"),
+    ("answer", "fault"),
     [
-        (Answer(body=[b"role: pri", 0.02, b"mary"]), True),
-        (Answer(headers={"content-length": "13"}, body=[0.02, b"role: pri", 0.02, b"mary"]), True),
-        (Answer(body=[b"primary", 600.0]), True),
-        (Answer(headers={"x-role": "primary"}, body=[b"replica"]), False),
-        (Answer(headers={"content-length": "13"}, body=[b"role: pri", CUT]), False),
-        (Answer(body=[b"x" * 200_000, b"primary"]), False),
+        (Answer(body=[b"role: pri", 0.02, b"mary"]), ""),
+        (Answer(headers={"content-length": "13"}, body=[0.02, b"role: pri", 0.02, b"mary"]), ""),
+        (Answer(body=[b"primary", 600.0]), ""),
+        (Answer(headers={"x-role": "primary"}, body=[b"replica"]), "does"),
+        (Answer(headers={"content-length": "13"}, body=[b"role: pri", CUT]), "does"),
+        (Answer(body=[b"x" * 200_000, b"primary"]), "is too long; the first 128 KiB do"),
     ],
     ids=["chunks", "pieces", "endless", "only in a header", "cut off", "too late"],
 )
-async def test_the_body_must_contain_the_text(answer, passes):
+async def test_the_body_must_contain_the_text(answer, fault):
     async with web_server(answer) as server:
         reason = await failure({"kind": "http", "expect": "primary"}, server.port)
-    assert reason == ("" if passes else f"127.0.0.1:{server.port}/: the body does not contain 'primary'")
+    assert reason == (fault and f"127.0.0.1:{server.port}/: the body {fault} not contain 'primary'")
 
 
 @pytest.mark.trio

@@ -14,12 +14,12 @@ import trio
 
 from pyminuteman.health._native import lib
 from pyminuteman.health.checks import CheckFailed, HTTPCheck
-from pyminuteman.health.dialogue import REPLY_MAX_BYTES
+from pyminuteman.health.dialogue import REPLY_MAX_BYTES, REST_MAX_BYTES, REST_PAUSE_SECONDS, REST_SECONDS
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.kinds.exchanges import StreamCheck
 from pyminuteman.health.monitor import Monitor, Target, open_monitor
 from pyminuteman.health.results import Result
-from pyminuteman.health.running import connections, turns
+from pyminuteman.health.running import turns
 from pyminuteman.health.running.attempts import attempt
 from tests.support.hanging_checks import Slow
 from tests.support.waiting import PATIENCE_SECONDS, until_async
@@ -80,6 +80,8 @@ async def settled(monitor, targets) -> None:
 
 def test_trio_and_c_read_the_same_part_of_a_reply() -> None:
     assert lib.PMM_REPLY_MAX == REPLY_MAX_BYTES
+    assert lib.PMM_REST_MAX == REST_MAX_BYTES
+    assert (lib.PMM_REST_MILLISECONDS / 1000, lib.PMM_REST_PAUSE_MILLISECONDS / 1000) == (REST_SECONDS, REST_PAUSE_SECONDS)
 
 
 @pytest.mark.trio
@@ -198,15 +200,67 @@ async def test_a_message_that_needs_many_writes_arrives_whole() -> None:
 
 
 @pytest.mark.trio
-async def test_a_server_that_writes_its_answer_in_pieces_is_not_reset(monkeypatch) -> None:
-    monkeypatch.setattr(connections, "_LINGER_SECONDS", PATIENCE_SECONDS)
-    monkeypatch.setattr("pyminuteman.health.monitor.delay_max", lambda _: PATIENCE_SECONDS)
-    server = Server(CHUNKED, b"1\r\na\r\n", b"1\r\nb\r\n", b"0\r\n\r\n")
+@pytest.mark.parametrize("status", [OK, BUSY[:-2]], ids=["200", "503"])
+async def test_a_server_that_writes_a_large_page_in_pieces_is_never_reset(status) -> None:
+    server = Server(status + b"\r\nace", *[b"x" * 50_000] * 4)
     async with serving(server.serve) as place, open_monitor() as monitor:
-        await settled(monitor, {"web": Target(KINDS["http"](*place), OFTEN)})
-        broken = server.broken
-        await more(monitor, 5)
-        assert server.broken == broken
+        checks = [KINDS[kind](*place) for kind in ("http", "http-expect")]
+        await settled(monitor, {check: Target(check, OFTEN) for check in checks})
+        for check in checks:
+            assert ((await attempt(check, PATIENCE_SECONDS)).result is Result.PASSED) is (status == OK)
+        assert server.broken == 0
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("piece", [b"x", b"x" * 500_000], ids=["slow", "fast"])
+async def test_an_endless_page_passes_and_is_closed(piece) -> None:
+    async def serve(stream) -> None:
+        await stream.receive_some()
+        with suppress(trio.BrokenResourceError):
+            await stream.send_all(OK + b"\r\n")
+            while True:
+                await stream.send_all(piece)
+                await trio.sleep(0.01)
+        ended.append(stream)
+
+    ended = []
+    async with serving(serve) as place, open_monitor() as monitor:
+        check = KINDS["http"](*place)
+        monitor.watch({"web": Target(check, replace(OFTEN, interval_seconds=60, rise=1))})
+        assert (await attempt(check, REST_SECONDS * 0.8)).result is Result.PASSED
+        await until_async(lambda: len(ended) == 2 and not monitor.metrics()["running"])
+        assert monitor.health("web").has_passed
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("kind", ["http-expect", "tcp-expect"])
+async def test_a_check_with_a_text_acknowledges_the_first_line_at_once(kind) -> None:
+    """Otherwise a server with Nagle's algorithm keeps the next lines, and loses them if it closes with the message unread."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(PATIENCE_SECONDS)
+        async with open_monitor() as monitor:
+            policy = replace(OFTEN, interval_seconds=60, rise=1)
+            monitor.watch({"web": Target(KINDS[kind](*listener.getsockname()), policy)})
+            with listener.accept()[0] as client:
+                client.recv(1, socket.MSG_PEEK)
+                for line in GOOD.splitlines(keepends=True):
+                    client.sendall(line)
+            await until_async(lambda: monitor.health("web").checked_at)
+            assert monitor.health("web").reason == ""
+
+
+@pytest.mark.parametrize(
+    ("reply", "words"),
+    [
+        (b"\0\0\6\4\0\0\0\0\0", "speaks only HTTP/2"),
+        (OK + b"Content-Encoding: gzip\r\n\r\n\x1f\x8b", "the body is compressed (gzip)"),
+        ((OK + b"\r\n").ljust(REPLY_MAX_BYTES), "too long; the first 128 KiB do not contain 'ace'"),
+        (HEAD.ljust(REPLY_MAX_BYTES), "the body does not contain 'ace'"),
+    ],
+    ids=range(4),
+)
+def test_a_reason_names_the_cause_that_the_reply_shows(reply, words) -> None:
+    assert words in verdict(KINDS["http-expect"]("127.0.0.1", 80), reply, has_ended=True)[1]
 
 
 @pytest.mark.trio

@@ -38,7 +38,7 @@ from pyminuteman.health.results import Result
 from pyminuteman.ipvs import Protocol
 from pyminuteman.vips.check_document import plain_check
 from pyminuteman.vips.choosing.standing import Trouble
-from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.health_check import KINDS_WITH_STATUS, HealthCheck
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.table.desired import DesiredTable
 
@@ -253,7 +253,7 @@ class LongFailures:
 
 def _is_at_own_port(check: HealthCheck, pair: Pair) -> bool:
     vip, backend = pair
-    if vip.protocol is not Protocol.TCP or check.kind not in {"syn", "tcp", "http", "https"}:
+    if vip.protocol is not Protocol.TCP or check.kind not in {"syn", "tcp", *KINDS_WITH_STATUS}:
         return False
     return not check.port or check.port == backend.port
 
