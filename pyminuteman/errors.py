@@ -28,7 +28,10 @@ class NoSuchThing(MinutemanError):
 
 
 class NotNow(MinutemanError):
-    """The operation is not possible now: the store is not writable, or nothing is held back. Nothing was changed."""
+    """The operation is not possible now. Nothing was changed.
+
+    The store is not writable, nothing is held back, or no scheduler would follow a weight.
+    """
 
 
 class ConfigurationError(MinutemanError, ValueError):

@@ -56,7 +56,7 @@ class NodeOperations(Protocol):
         """Undo a drain."""
 
     async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> str | None:
-        """Give a backend this weight (0 to 65535) in place of its source's."""
+        """Give a backend this weight (0 to 65535) in place of its source's, unless all its schedulers would ignore it."""
 
     async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> str | None:
         """Use the source's weight again."""

@@ -6,7 +6,7 @@ SCHEDULERS: Final = ("rr", "wrr", "lc", "wlc", "fo", "ovf", "lblc", "lblcr", "dh
 """The schedulers of mainline Linux (net/netfilter/ipvs); a kernel may have others."""
 _ALIASES: Final = {
     "round-robin": "rr",
-    "roundrobin": "rr",
+    "roundrobin": "wrr",  # HAProxy's follows weights
     "weighted-round-robin": "wrr",
     "least-connection": "lc",
     "least-connections": "lc",

@@ -33,7 +33,7 @@ COMMAND = [sys.executable, "-m", "pyminuteman"]
 
 def vips(cluster: DaemonCluster, node: int, *names: str) -> str:
     return "".join(
-        f'[[vip]]\nlisten = "tcp://{name}:80"\nscheduler = "rr"\n[[vip.backend]]\naddress = "{cluster.address(node)}"\n'
+        f'[[vip]]\nlisten = "tcp://{name}:80"\nscheduler = "wrr"\n[[vip.backend]]\naddress = "{cluster.address(node)}"\n'
         f"port = {PORT}\n"
         for name in names
     )
