@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from pyminuteman.cli.root import root
+from tests.api.running import Running
 from tests.sources.support import Resolver
 
 VIP = '[[vip]]\nlisten = "tcp://{}:80"\nbackend = [{{ address = "{}", port = 80 }}]\n'
@@ -170,3 +171,48 @@ def test_a_bad_socket_fails_the_check_only_if_it_ends_the_daemon(tmp_path, name,
     done = CliRunner().invoke(root, ["check-config", "--config", str(config)])
     assert done.exit_code == code
     assert ": api.socket: " in done.stderr
+
+
+def judged(tmp_path, settings, vip, *, sources=("files",)):
+    (tmp_path / "vips.toml").write_text(f"[[vip]]\n{vip}\n")
+    tables = "".join(f'[[source]]\nname = "{name}"\nplace = "file:{tmp_path}/vips.toml"\n' for name in sources)
+    (tmp_path / "c.toml").write_text(f'cluster.insecure = true\napi.socket = "{tmp_path}/api.sock"\n{settings}\n{tables}')
+    return CliRunner().invoke(root, ["check-config", "--config", str(tmp_path / "c.toml")])
+
+
+WEB = 'listen = "tcp://11.0.0.1:22"\n'
+UNMANAGED = 'ipvs.managed = ["11.0.0.0/8", "198.18.0.0/15"]\npolicy.rule = [{ vip_networks = ["10.200.0.0/16"] }]'
+CONTACT = 'cluster.contacts = ["10.0.0.7"]'
+
+
+@pytest.mark.parametrize(
+    ("settings", "vip", "code", "words"),
+    [
+        ("", WEB + 'backend = "10.0.0.1"', 78, "port 22 of 10.0.0.1"),
+        ('node.advertise = "10.0.0.8"', WEB + 'backend = "10.0.0.8"', 78, "port 22 of 10.0.0.8"),
+        (CONTACT, WEB + 'backend = "10.0.0.7"', 78, "port 22 of 10.0.0.7"),
+        (CONTACT, WEB + 'backend = ["10.0.0.7:2222", "10.0.0.9"]', 0, ""),
+        (CONTACT, WEB + 'backend = "10.0.0.7:80"\ncheck = { kind = "tcp", port = 22 }', 78, "cannot be checked"),
+        ('cluster.contacts = ["11.0.0.1"]', WEB, 78, "the address of a host"),
+        (UNMANAGED, 'listen = "tcp://10.200.0.1:80"', 78, "does not serve that"),
+        ("", WEB + 'scheduler = "rr"\nbackend = ["10.0.0.5", { address = "10.0.0.6", weight = 19 }]', 0, '"wrr"'),
+    ],
+    ids=["own", "advertised", "contact", "harmless", "check", "address", "unmanaged", "weights"],
+)
+def test_it_judges_as_the_daemon_would(tmp_path, monkeypatch, *, settings, vip, code, words):
+    monkeypatch.setattr("pyminuteman.cli.check_config.hosts.outward_addresses", lambda: ("10.0.0.1",))
+    done = judged(tmp_path, settings, vip)
+    assert (done.exit_code, words in done.stderr) == (code, True), done.output
+
+
+def test_a_vip_of_two_sources_is_a_mistake(tmp_path):
+    done = judged(tmp_path, "", WEB, sources=("one", "two"))
+    assert (done.exit_code, "belongs to source one" in done.stderr) == (78, True)
+
+
+def test_the_members_of_a_running_daemon_replace_the_contacts(tmp_path, request):
+    running = Running(tmp_path / "api.sock")
+    request.addfinalizer(running.end)
+    member = next(iter(running.double.seen.members.values())).record.endpoint.address
+    codes = [judged(tmp_path, CONTACT, f'{WEB}backend = "{address}"').exit_code for address in (member, "10.0.0.7")]
+    assert codes == [78, 0]

@@ -1,10 +1,11 @@
-"""What ``check-config`` can learn from this host before the start. It reads local files and routes, and sends nothing."""
+"""What ``check-config`` can learn from this host before the start. It sends nothing over the network."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 from pyminuteman._system.local_addresses import address_towards, is_own
 from pyminuteman.addresses import WILDCARDS, Endpoint
+from pyminuteman.cli.check_config.hosts import addresses_of_nodes
 from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration
 from pyminuteman.extras import MissingExtra, check_extra
@@ -48,6 +49,7 @@ def file_remarks(config: Configuration, draft: Path | None = None) -> tuple[list
         return [], []
     from pyminuteman.node.dry_run import rehearse, rehearse_draft  # noqa: PLC0415 - slow to import
 
+    hosts = addresses_of_nodes(config)
     if draft is not None:
-        return rehearse_draft(config, draft)
-    return rehearse(config, local_kinds)
+        return rehearse_draft(config, draft, hosts)
+    return rehearse(config, local_kinds, hosts)

@@ -33,7 +33,8 @@ def check_config_command(path: Path, overrides: dict[str, str], form: str, draft
     It also checks the VIP files, and exits with 78 if one cannot be read or has a mistake, such as an address that the policy
     refuses. The daemon starts despite that. The command warns about anything else that would not work on this host now, such as
     a missing directory, or more VIPs than the store has room for.
-    It contacts no server. Keys, tokens and certificates must be valid, and secrets must not be readable by other users.
+    It contacts no server, and only asks this host's daemon for the members.
+    Keys, tokens and certificates must be valid, and secrets must not be readable by other users.
 
     With -o json, it prints the whole configuration, including defaults and without secrets.
     """
