@@ -1,5 +1,6 @@
 """``minuteman init``, ``join`` and ``token`` on hosts without systemd. The tutorial's test has them start the service."""
 
+import json
 import tomllib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from ipaddress import IPv4Network
@@ -187,8 +188,11 @@ def test_two_hosts_are_set_up_once(tmp_path):
 
     before = files_in(tmp_path)
     token = on_host(second, {}, "token").stdout
-    assert read_token(token) == read_token(on_host(first, networks, "init").stdout)
-    assert on_host(second, {}, "join", token).returncode == 0
+    assert read_token(token).keys == read_token(done.stdout).keys
+    repeated = on_host(first, networks, "init")
+    assert (repeated.returncode, "mm1-" in repeated.stdout + repeated.stderr) == (0, False)
+    told = json.loads(on_host(second, {}, "join", token, "-o", "json").stdout)
+    assert (told["ok"], told["changed"]) == (True, False)
     for directory, words, reason in (
         (second, ("join", TOKEN.text), "set up for another cluster"),
         (first, ("init", "--docker"), "add a [[source]]"),
@@ -202,7 +206,10 @@ def test_two_hosts_are_set_up_once(tmp_path):
 
     assert "remove its configuration file, and run this again with --address" in done.stdout
     (first / "config.toml").unlink()
-    again = read_token(on_host(first, networks, "init", "--address", "203.0.113.1").stdout)
+    anew = on_host(first, networks, "init", "--address", "203.0.113.1", "-o", "json")
+    told = json.loads(anew.stdout)
+    assert (told["changed"], "mm1-" in anew.stderr) == (True, False)
+    again = read_token(told["token"])
     assert (again.contacts, again.keys) == (("203.0.113.1:61420",), read_token(token).keys)
 
 

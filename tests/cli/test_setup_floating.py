@@ -1,11 +1,13 @@
 """What ``init --floating`` and ``join`` refuse, write and say."""
 
+import json
 import tomllib
 from ipaddress import ip_interface
 
 import pytest
 
 from pyminuteman.cli.setup import choices, installation, machine, texts
+from pyminuteman.cli.setup.outcome import Outcome
 from pyminuteman.config.document import read_config
 from pyminuteman.config.load import all_remarks, load_config
 from pyminuteman.host.floating.leases import DeviceAddress
@@ -57,7 +59,8 @@ def test_the_drop_in_is_installed_only_for_floating_addresses(floating, tmp_path
     monkeypatch.setattr(machine, "DROP_INS", tmp_path)
     monkeypatch.setattr(machine, "has_only_legacy_iptables", lambda: False)
     monkeypatch.setattr(machine, "systemd", lambda *words: commands.append(words[1]))
-    installation._enable_drop_ins(configured(floating=floating))
+    installation._enable_drop_ins(configured(floating=floating), outcome := Outcome())
+    assert outcome.changed == bool(floating)
     assert (tmp_path / "floating.conf").exists() == bool(floating)
     assert commands == (["daemon-reload", "try-restart"] if floating else [])
 
@@ -71,7 +74,7 @@ def test_init_says_what_it_leaves_to_the_author_of_another_configuration(tmp_pat
     monkeypatch.setattr(machine, "has_systemd", lambda: True)
     monkeypatch.setattr(machine, "systemd", lambda *words: pytest.fail(f"it has typed {words}"))
     monkeypatch.setattr("pyminuteman.host.floating.forwarding.read_sysctl", lambda _name: "0")
-    assert installation.start(path, configured(floating=["192.0.2.10"]))
+    assert installation.start(path, configured(floating=["192.0.2.10"]), Outcome())
     said = " ".join(capsys.readouterr().out.split())
     assert "drop-ins/floating.conf: [Service] AmbientCapabilities=CAP_NET_RAW" in said
     assert "sysctl -w net.ipv4.ip_forward=1" in said
@@ -165,7 +168,11 @@ def test_floating_addresses_are_set_up_and_inherited(tmp_path):
 
     before = files_in(first)
     forwarding = "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"
-    assert on_lan(first, 1, "init", *options, more=forwarding).returncode == 0
+    marks = "echo 1 > /proc/sys/net/ipv4/tcp_fwmark_accept"
+    told, _ = json.JSONDecoder().raw_decode(
+        on_lan(first, 1, "init", *options, "-o", "json", more=f"{forwarding}; {marks}").stdout
+    )
+    assert (told["ok"], told["changed"]) == (True, False)
     refused = on_lan(first, 1, "init", "--floating", "10.0.0.101")
     assert (refused.returncode, "add 10.0.0.101 to host.floating" in refused.stderr) == (1, True), refused.stderr
     assert files_in(first) == before
@@ -173,12 +180,18 @@ def test_floating_addresses_are_set_up_and_inherited(tmp_path):
 
 @pytest.mark.kernel
 @pytest.mark.parametrize(
-    ("obstacle", "words"),
-    [("export MINUTEMAN_CONTAINER=1", "On the host, type"), ("mount --bind -o ro /proc/sys /proc/sys", "As root, type")],
-    ids=["container", "read-only"],
+    ("obstacle", "code", "words"),
+    [
+        ("export MINUTEMAN_CONTAINER=1", 0, "On the host, type: sysctl -w net.ipv4.ip_forward=1, and for every boot"),
+        ("mount --bind -o ro /proc/sys /proc/sys", 1, "As root, type: sysctl -w net.ipv4.ip_forward=1, and for every boot"),
+        ("mount --bind -o ro /etc/sysctl.d /etc/sysctl.d", 0, "forwards IPv4 only until its next boot"),
+    ],
+    ids=["container", "read-only", "read-only-etc"],
 )
-def test_the_user_is_told_how_to_forward_where_init_cannot(tmp_path, obstacle, words):
-    done = on_lan(tmp_path, 1, "init", "--floating", "10.0.0.100", more=obstacle)
-    assert forwards(done) == [False, False]
-    assert f"{words}: sysctl -w net.ipv4.ip_forward=1, and for every boot" in done.stdout
+def test_the_user_is_told_how_to_forward_where_init_cannot(tmp_path, obstacle, code, words):
+    done = on_lan(tmp_path, 1, "init", "--floating", "10.0.0.100", "-o", "json", more=obstacle)
+    told, _ = json.JSONDecoder().raw_decode(done.stdout)
+    assert (done.returncode, told["ok"], told["changed"]) == (code, not code, True)
+    assert (words in told["problems"][0], words in done.stderr) == (True, True)
+    assert read_token(told["token"]).needed_settings["host.floating"] == ["10.0.0.100"]
     assert at_boot(tmp_path) == []

@@ -1,10 +1,11 @@
 """Finds out whether this host can hold a floating address, and makes it forward, which the daemon does not do by itself."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from pyminuteman.cli.setup import choices, machine, texts
+from pyminuteman.cli.setup.outcome import Outcome, say
 from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host import sysctls
@@ -40,72 +41,84 @@ def require_usable(addresses: Sequence[str]) -> None:
             raise ConfigurationError(None, "--floating", text)
 
 
-def prepare(config: Configuration) -> Iterator[str]:
-    """Make the host forward for the families of its floating addresses, and yield what the user should know."""
-    floating = config.host.floating
+def prepare(config: Configuration, outcome: Outcome) -> None:
+    """Make the host forward for the families of its floating addresses."""
+    floating, state_directory = config.host.floating, config.node.state_directory
     if not floating:
         return
     for address in sorted(used_by_others(read_addresses(config.host.device), floating)):
-        yield (
+        say(
             f"This host has {address} already, probably from a program such as keepalived. "
             "The nodes leave the address alone until that program gives it up on all hosts."
         )
     if not config.host.sysctls:  # the operator looks after them
         return
     if any(":" not in address for address in floating):
-        yield from _forward("IPv4", "net.ipv4.ip_forward", config.node.state_directory)
+        _forward("IPv4", "net.ipv4.ip_forward", state_directory, outcome)
     if any(":" in address for address in floating):
-        yield from _forward("IPv6", "net.ipv6.conf.all.forwarding", config.node.state_directory)
+        _forward("IPv6", "net.ipv6.conf.all.forwarding", state_directory, outcome)
     if not has_transparent_proxy():
-        yield from _inherit_marks(config.node.state_directory)
+        _inherit_marks(state_directory, outcome)
 
 
-def left_to_do(config: Configuration, path: Path) -> Iterator[str]:
-    """What :func:`prepare` would have changed, for a configuration whose author looks after the host."""
+def report_left_to_do(config: Configuration, path: Path, outcome: Outcome) -> None:
+    """Say what :func:`prepare` would have changed, for a configuration whose author looks after the host."""
     for reason in dict.fromkeys(filter(None, map(why_not_forwarding, config.host.floating))):
-        yield (
+        outcome.problem(
             f"Forwarding is left alone, because this command did not write {path}. "
             f"To hold a floating address, it must be on: {reason}"
         )
 
 
-def _forward(family: str, name: str, state_directory: Path) -> Iterator[str]:
-    """A failure does not stop the set-up: the node works for this host's own clients, and another node holds the address."""
+def _forward(family: str, name: str, state_directory: Path, outcome: Outcome) -> None:
+    """The set-up goes on after a failure: the node works for this host's own clients, and another node holds the address."""
     (setting,) = (setting for setting in sysctls.settings(forward=True, ipv6=True) if setting.name == name)
     found = sysctls.step_of(Journal(), setting).check()
     if machine.is_container():  # its /proc/sys is read-only, and its /etc/sysctl.d is not the host's
         if not found.ok:
-            yield f"To hold a floating address, the host must forward {family}. On the host, type: {found.fix}"
+            outcome.problem(f"To hold a floating address, the host must forward {family}. On the host, type: {found.fix}")
+        return
+    try:
+        _switch_on(setting, state_directory, outcome)
+    except (HostSetupError, OSError) as error:
+        outcome.failures.append(
+            f"{family} forwarding, which a floating address needs, could not be switched on ({error}). "
+            f"As root, type: {found.fix}"
+        )
         return
     path = machine.SYSCTLS / f"90-minuteman-forward-{family.lower()}.conf"
     try:
-        if not found.ok:
-            machine.make_state_directory(state_directory)
-            sysctls.step_of(Journal(state_directory), setting).apply()
         # It is written even if the host forwards already, because whoever switched that on may not do so at the next boot.
         is_new = machine.create(path, texts.sysctls({**_router_advertisements(family), name: "1"}))
-    except (HostSetupError, OSError) as error:
-        fix = found.fix or sysctls.how_to_set({name: "1"})
-        yield (
-            f"Problem: {family} forwarding, which a floating address needs, could not be set up ({error}). As root, type: {fix}"
-        )
+    except OSError as error:  # the VIPs work, and a host whose /etc is read-only gets its sysctls in another way
+        outcome.problem(f"This host forwards {family} only until its next boot ({error}). Set {name} = 1 at every boot.")
         return
+    outcome.changed |= is_new
     if is_new or not found.ok:
-        yield f"This host forwards {family}, now and at every boot ({path}). Its firewall should limit what it forwards."
+        say(f"This host forwards {family}, now and at every boot ({path}). Its firewall should limit what it forwards.")
     for other in machine.files_that_switch_off(name, after=path):
-        yield f"Problem: {other} sets {name} to 0 at every boot, and then this host cannot hold the address. Remove that line."
+        outcome.problem(
+            f"{other} sets {name} to 0 at every boot, and then this host cannot hold the address. Remove that line."
+        )
 
 
-def _inherit_marks(state_directory: Path) -> Iterator[str]:
+def _switch_on(setting: sysctls.Setting, state_directory: Path, outcome: Outcome) -> None:
+    before = sysctls.read_sysctl(setting.name)
+    if before is not None and not setting.suits(before):
+        machine.make_state_directory(state_directory)
+        sysctls.step_of(Journal(state_directory), setting).apply()
+        outcome.changed = True
+
+
+def _inherit_marks(state_directory: Path, outcome: Outcome) -> None:
     """The daemon sets this by itself, but not under systemd or in a container."""
     values = {INHERITED_MARKS.name: INHERITED_MARKS.value}
     with suppress(HostSetupError, OSError):
         if not machine.is_container():
-            machine.make_state_directory(state_directory)
-            sysctls.step_of(Journal(state_directory), INHERITED_MARKS).apply()
-            machine.create(machine.SYSCTLS / "90-minuteman-forward-replies.conf", texts.sysctls(values))
+            _switch_on(INHERITED_MARKS, state_directory, outcome)
+            outcome.changed |= machine.create(machine.SYSCTLS / "90-minuteman-forward-replies.conf", texts.sysctls(values))
             return
-    yield f"To let this host's servers see their clients' addresses, type on the host: {sysctls.how_to_set(values)}"
+    say(f"To let this host's servers see their clients' addresses, type on the host: {sysctls.how_to_set(values)}")
 
 
 def _router_advertisements(family: str) -> dict[str, str]:

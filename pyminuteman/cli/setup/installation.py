@@ -6,7 +6,7 @@ next one, and a run on a finished host changes nothing.
 
 import time
 import tomllib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -15,15 +15,17 @@ from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import WILDCARDS, Endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
+from pyminuteman.api.schema import Status
 from pyminuteman.cli.config_options import CONFIG, load
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.setup import floating, machine, texts
-from pyminuteman.cli.terminal import clean, out
+from pyminuteman.cli.setup.outcome import Outcome, say
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.dns_server.resolv_conf import read_resolv_conf
 from pyminuteman.doctor.reach import check_dns_port, probe_tcp
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.host.announcing.places import ADDRESS_STEP, DEVICE_STEP
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.interfaces.survey import global_addresses
 from pyminuteman.membership.security.key_file import load_key_file, save_key_file
@@ -36,14 +38,13 @@ _HOST_DNS: Final = "127.0.0.153"
 _DNS_PORT: Final = 53
 _CONTACTS_MAX: Final = 5
 _POLL_SECONDS: Final = 0.3
+_REPAIR_SECONDS: Final = 10.0
+"""How long a daemon gets to repair a step of the host's set-up, which may have met another program's lock."""
+_NEEDED_STEPS: Final = frozenset({"ipvs", "sysctl net.ipv4.vs.conntrack", DEVICE_STEP, ADDRESS_STEP, "firewall"})
+"""The steps of the daemon's set-up without which VIPs do not work. The others only make them work better."""
 _CONNECT_SECONDS: Final = 4.0
 """Long enough for two lost SYNs, which TCP repeats after 1 s and 3 s (RFC 6298)."""
 _now: Final = time.monotonic  # noqa: TID251 - this module waits
-
-
-def say(*lines: str) -> None:
-    """Print lines for the user."""
-    out("".join(f"{clean(line)}\n" for line in lines))
 
 
 def key_path(path: Path) -> Path:
@@ -70,7 +71,9 @@ def has_docker(config: Configuration) -> bool:
     return any(source.kind == "docker" for source in config.sources)
 
 
-def write_node(path: Path, keys: Sequence[Key], settings: Mapping[str, Any], *, docker: bool) -> Configuration:
+def write_node(
+    path: Path, keys: Sequence[Key], settings: Mapping[str, Any], outcome: Outcome, *, docker: bool
+) -> Configuration:
     """Write the key, unless there is one, and a configuration with these settings and those of this host.
 
     Raises:
@@ -85,6 +88,7 @@ def write_node(path: Path, keys: Sequence[Key], settings: Mapping[str, Any], *, 
         read_config(tomllib.loads(text))
     except Invalid as error:
         raise ConfigurationError(None, place_text(error.place), f"{error.reason}; nothing was changed") from None
+    outcome.changed = True
     machine.make_directory(vips)
     if not key_path(path).exists():
         save_key_file(key_path(path), keys, overwrite=False)
@@ -116,12 +120,14 @@ def _may_serve_dns(address: str) -> bool:
     return not is_taken
 
 
-def start(path: Path, config: Configuration) -> bool:
+def start(path: Path, config: Configuration, outcome: Outcome) -> bool:
     """Start the service, with the rights and sysctls that it needs. Return False if the user has to start the daemon."""
     # Whoever wrote another configuration has their own drop-ins and sysctls.
     is_ours = path.read_text(encoding="utf-8").startswith(texts.HEADER)
-    for line in floating.prepare(config) if is_ours else floating.left_to_do(config, path):
-        say(line)
+    if is_ours:
+        floating.prepare(config, outcome)
+    else:
+        floating.report_left_to_do(config, path, outcome)
     if machine.is_container():
         say("Now start the daemon's container, as in: docker compose -p minuteman -f examples/docker/daemon.yaml up -d")
         return False
@@ -134,7 +140,8 @@ def start(path: Path, config: Configuration) -> bool:
         )
         return False
     if is_ours:
-        _enable_drop_ins(config)
+        _enable_drop_ins(config, outcome)
+        outcome.changed = outcome.changed or not machine.is_service_up()
         machine.systemd("systemctl", "enable", "--now", "minuteman")
         if config.names.dns_bind is not None:
             _report_names_on_host()
@@ -161,14 +168,16 @@ def _left_to_do(path: Path, config: Configuration) -> Iterator[str]:
     yield "To apply a change, type: systemctl daemon-reload && systemctl restart minuteman"
 
 
-def _enable_drop_ins(config: Configuration) -> None:
+def _enable_drop_ins(config: Configuration, outcome: Outcome) -> None:
     is_legacy = machine.has_only_legacy_iptables()
     files = _drop_ins(config)
     if config.names.dns_bind is not None and machine.why_resolved_is_left_alone() is None:
         files[machine.RESOLVED_DROP_IN.name] = texts.resolved_drop_in(config.names.dns_bind, config.names.zone)
     if is_legacy and machine.create(machine.IPTABLES_LOCK, texts.IPTABLES_LOCK):
+        outcome.changed = True
         machine.systemd("systemd-tmpfiles", "--create", str(machine.IPTABLES_LOCK))
     if written := [name for name, text in files.items() if machine.create(machine.DROP_INS / name, text)]:
+        outcome.changed = True
         say(f"Enabled the drop-ins {', '.join(written)} in {machine.DROP_INS}.")
         machine.systemd("systemctl", "daemon-reload")
         machine.systemd("systemctl", "try-restart", "minuteman")  # an earlier run may have started it without them
@@ -186,32 +195,50 @@ def _report_names_on_host() -> None:
         say(f"This host's own programs do not find VIPs by name, because {reason}.")
 
 
-def wait(config: Configuration, seconds: float, *, members: int) -> None:
-    """Wait until the daemon balances and hears this many members, itself included. Print its problems.
+def wait(config: Configuration, seconds: float, outcome: Outcome, *, members: int) -> None:
+    """Wait until the daemon balances and hears this many members, itself included. Report its problems.
 
     Raises:
         Stopped: That did not happen in time.
     """
+    if config.api.socket is None:
+        return
+
+    def has_joined(status: Status) -> bool:
+        return status.state != "waiting" and status.members.alive >= members
+
+    status = _status_when(has_joined, config.api.socket, seconds)
+    if status is None:
+        raise Stopped(f"the daemon did not answer within {seconds:g} s; see 'journalctl -u minuteman'")
+    if not has_joined(status):
+        outcome.problems += [problem.text for problem in status.problems]
+        problems = [f"Problem: {problem.text}" for problem in status.problems]
+        raise Stopped("\n".join([f"the daemon runs, but has not joined within {seconds:g} s. It keeps trying.", *problems]))
+    if _failed_steps(status):
+        status = _status_when(lambda later: not _failed_steps(later), config.api.socket, _REPAIR_SECONDS) or status
+    outcome.running = True
+    say(f"{status.node.name} runs at {status.node.endpoint}. Members alive: {status.members.alive}.")
+    for problem in status.problems:
+        outcome.problem(problem.text)
+    outcome.failures += _failed_steps(status)
+
+
+def _status_when(is_done: Callable[[Status], bool], socket: Path, seconds: float) -> Status | None:
+    """The first status that is done, or else the last one within that time."""
     deadline, status = _now() + seconds, None
-    while config.api.socket is not None:
-        with suppress(DaemonError), DaemonClient(config.api.socket) as client:
-            status = client.get("/v1/status")
-        has_joined = status is not None and status["state"] != "waiting" and status["members"]["alive"] >= members
-        if status is not None and (has_joined or _now() > deadline):
-            problems = [f"Problem: {problem['text']}" for problem in status["problems"]]
-            if not has_joined:
-                raise Stopped(
-                    "\n".join([f"the daemon runs, but has not joined within {seconds:g} s. It keeps trying.", *problems])
-                )
-            count = status["members"]["alive"]
-            say(f"{status['node']['name']} runs at {status['node']['endpoint']}. Members alive: {count}.", *problems)
-            return
-        if _now() > deadline:
-            raise Stopped(f"the daemon did not answer within {seconds:g} s; see 'journalctl -u minuteman'")
+    while True:
+        with suppress(DaemonError), DaemonClient(socket) as client:
+            status = client.status()
+        if (status is not None and is_done(status)) or _now() > deadline:
+            return status
         time.sleep(_POLL_SECONDS)
 
 
-def require_tcp(config: Configuration) -> None:
+def _failed_steps(status: Status) -> list[str]:
+    return [f"{step.step}: {step.reason}" for step in status.host if not step.ok and step.step in _NEEDED_STEPS]
+
+
+def require_tcp(config: Configuration, outcome: Outcome) -> None:
     """Connect to a few other members, and print those that fail. A small cluster forms over UDP alone, and breaks as it grows.
 
     Raises:
@@ -224,14 +251,15 @@ def require_tcp(config: Configuration) -> None:
         reached = probe_tcp(endpoint, _CONNECT_SECONDS)
         if reached.seconds is None:
             problems.append(
-                f"Problem: {member['name']} at {endpoint} is unreachable over TCP ({reached.reason}). "
+                f"{member['name']} at {endpoint} is unreachable over TCP ({reached.reason}). "
                 f"Allow TCP port {endpoint.port} between the hosts, both ways."
             )
     if problems and len(problems) == len(others):
         text = "the node has joined over UDP, but may miss VIPs without TCP. Open the port, and run this again to test it."
-        raise Stopped("\n".join([text, *problems]))
-    if problems:
-        say(*problems)
+        outcome.problems += problems
+        raise Stopped("\n".join([text, *(f"Problem: {problem}" for problem in problems)]))
+    for problem in problems:
+        outcome.problem(problem)
 
 
 def _live_members(config: Configuration) -> list[dict[str, Any]]:

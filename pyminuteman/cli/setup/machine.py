@@ -156,6 +156,11 @@ def systemd(*command: str) -> None:
         raise Stopped(f"'{' '.join(command)}' failed: {done.stderr.strip()}\n{_advice_on_failure()}")
 
 
+def is_service_up() -> bool:
+    """Whether the unit runs, and starts at every boot."""
+    return all(tools.run(["systemctl", question, "minuteman"]).ok for question in ("is-enabled", "is-active"))
+
+
 def _advice_on_failure() -> str:
     advice = (
         "See 'journalctl -u minuteman', and then run this command again. The unit comes with the Debian package; "

@@ -8,7 +8,7 @@ from pyminuteman._system.local_addresses import address_towards, is_own, outward
 from pyminuteman.addresses import GOSSIP_PORT, Endpoint, parse_endpoint
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.setup.choices import choose_address, is_public, reachable, uplinks_of
-from pyminuteman.cli.setup.installation import say
+from pyminuteman.cli.setup.outcome import say
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.interfaces.route_map import read_routing
 from pyminuteman.host.interfaces.survey import HostAddress, global_addresses
