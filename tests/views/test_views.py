@@ -159,6 +159,13 @@ def test_the_state_of_a_node(changes: dict[str, Any], state: str, kinds: set[str
     assert status(seen)["state"] == state
 
 
+@pytest.mark.parametrize(("ahead", "isolation", "count"), [(86_000, "", 0), (87_000, "", 1), (87_000, "nobody answers", 0)])
+def test_a_daemon_that_was_started_with_a_wrong_clock_is_to_be_restarted(ahead: int, isolation: str, count: int) -> None:
+    seen = observation()
+    seen = replace(seen, me=replace(seen.me, epoch=int(seen.moment.wall) + ahead), isolation=isolation)
+    assert ["restart the daemon" in problem.text for problem in problems(seen) if problem.kind == "clock"] == [True] * count
+
+
 def test_many_failing_namespaces_do_not_hide_other_problems() -> None:
     kernels = tuple(KernelStatus(namespace=f"c{number}", error="no") for number in range(200))
     found = problems(observation(kernels=(KernelStatus(error="own"), *kernels)))

@@ -18,9 +18,20 @@ RESTART_SECONDS: Final = 120.0
 _HEARD: Final = frozenset({MemberStatus.ALIVE, MemberStatus.SUSPECT})
 _MAX_NAMES: Final = 5
 _DAY_SECONDS: Final = 86_400
+RESTART_ADVICE: Final = (
+    "If the clock is right now, restart the daemon with a new identity: "
+    "stop it, remove identity.json from node.state_directory, and start it again"
+)
+"""A plain restart keeps the epoch, which never goes back."""
 _FORMAT: Final = "refused_format_total"
 _CLUES: Final = (
-    ("datagrams_epoch_ahead_total", "were from more than a day in the future: compare the clocks of the hosts"),
+    (
+        "datagrams_epoch_ahead_total",
+        (
+            "were from more than a day in the future: compare the clocks of the hosts. "
+            "If they agree, another daemon was started with a wrong clock, so restart it as its own status says"
+        ),
+    ),
     ("refused_unknown_key_total", "were encrypted with a key that this node does not have: compare cluster.key_file"),
     ("refused_cluster_total", "belonged to another cluster: compare cluster.name"),
     ("refused_forged_total", "could not be decrypted: compare cluster.key_file and cluster.name"),
@@ -29,6 +40,11 @@ _CLUES: Final = (
         "were not encrypted the way this node expects: is cluster.key_file set on all nodes, and do all run 0.11.0 or later?",
     ),
 )
+
+
+def is_from_the_future(me: Record, wall: float) -> bool:
+    """Whether a node with this wall time would ignore the record."""
+    return me.epoch > wall + _DAY_SECONDS
 
 
 def isolation(
@@ -50,6 +66,8 @@ def isolation(
     """
     if any(member.status in _HEARD for member in members):
         return ""
+    if started_at > now:  # it was noted by the wall clock, which has been set back since
+        started_at = -inf
     if now - max([started_at, *(member.since for member in members)]) < grace_seconds:
         return ""
     # A member that was already away when this node started may as well be behind a new firewall.
@@ -67,10 +85,10 @@ def isolation(
     if stopped := sorted(member.record.name for member in members if member.record.id in restarting):
         parts.append(f"the daemon on {abbreviate(stopped, _MAX_NAMES)} was stopped, so start it if it is not running")
     clues = [f"{metrics[name]:.0f} received datagrams {text}" for name, text in _CLUES if metrics.get(name)]
-    if me.epoch > wall + _DAY_SECONDS:
+    if is_from_the_future(me, wall):
         clues.append(
             "this node once ran with a clock that was more than a day ahead of today's, and the others ignore such a node. "
-            "If the clock is right now, stop the node, remove identity.json from node.state_directory, and start it again"
+            + RESTART_ADVICE
         )
     silence = (
         "nothing has arrived from another cluster or with another key, so check addresses, ports and firewalls "

@@ -4,7 +4,7 @@ from collections import Counter
 from typing import Final
 
 from pyminuteman._util.strings import abbreviate
-from pyminuteman.controller.members.isolation import GRACE_SECONDS
+from pyminuteman.controller.members.isolation import GRACE_SECONDS, RESTART_ADVICE, is_from_the_future
 from pyminuteman.controller.status.snapshot import Observation
 from pyminuteman.ipvs import Protocol
 from pyminuteman.membership import Member, MemberStatus, Record
@@ -73,6 +73,7 @@ def _unlisted_claimants(observation: Observation) -> Found:
 
 def _clocks(observation: Observation) -> Found:
     if not observation.skews:
+        yield from _wrong_start(observation)
         return
     names, (node, skew) = observation.names(), max(observation.skews.items(), key=lambda pair: abs(pair[1]))
     unit, size = next((pair for pair in _UNITS if abs(skew) >= 2 * pair[1]), ("seconds", 1))
@@ -84,6 +85,15 @@ def _clocks(observation: Observation) -> Found:
         "On the host whose clock is wrong, type: timedatectl set-ntp true"
     )
     yield "clock", text
+
+
+def _wrong_start(observation: Observation) -> Found:
+    """The present members go on hearing this node, so the harm would show only at their next start."""
+    if observation.isolation or not observation.members:  # the reason of an isolation has the same advice
+        return
+    if is_from_the_future(observation.me, observation.moment.wall):
+        text = "this daemon was started with a clock that was more than a day ahead, so nodes that start from now on ignore it"
+        yield "clock", f"{text}. {RESTART_ADVICE}"
 
 
 def absent_nodes(observation: Observation) -> set[str]:

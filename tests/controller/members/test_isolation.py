@@ -143,3 +143,8 @@ def test_a_node_that_once_ran_with_a_clock_far_ahead_is_told_so() -> None:
         isolation(me, (), (CONTACT,), {}, started_at=0.0, now=100.0, wall=me.epoch - behind) for behind in (86_400, 86_401)
     ]
     assert ["remove identity.json" in text for text in texts] == [False, True]
+
+
+def test_a_start_that_seems_to_lie_ahead_does_not_hide_the_isolation() -> None:
+    text = isolation(ME, (), (CONTACT,), {"datagrams_epoch_ahead_total": 3}, started_at=200_000.0, now=100.0)
+    assert "If they agree, another daemon was started with a wrong clock, so restart it" in text
