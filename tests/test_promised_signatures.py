@@ -1,13 +1,16 @@
-"""Every promised function, method and constructor can be called with promised names alone, or the page says that it cannot."""
+"""Every promised function, method and constructor takes and returns promised types, or the page says that it does not."""
 
+import dataclasses
 import importlib
 import inspect
 import re
 import sys
 import typing
+from annotationlib import Format
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from pyminuteman.api import schema
 from tests.conftest import ROOT
 from tests.support.public_names import promised
 
@@ -38,11 +41,15 @@ def callables() -> Iterator[tuple[str, Callable[..., Any]]]:
             yield name, value
 
 
-def required(function: Callable[..., Any]) -> Iterator[Any]:
-    """The types of the arguments that have no default."""
+def scope_of(function: Callable[..., Any]) -> dict[str, Any]:
     # Names that are imported only for type checkers are not in the module.
     fallback = {name.rpartition(".")[2]: value for name, value in PROMISED.items()}
-    scope = fallback | {"trio": sys.modules["trio"]} | vars(sys.modules[function.__module__])
+    return fallback | {"trio": sys.modules["trio"], "schema": schema} | vars(sys.modules[function.__module__])
+
+
+def required(function: Callable[..., Any]) -> Iterator[Any]:
+    """The types of the arguments that have no default."""
+    scope = scope_of(function)
     for parameter in inspect.signature(function).parameters.values():
         if parameter.default is parameter.empty and parameter.annotation is not parameter.empty:
             holder = type("Holder", (), {"__annotations__": {"it": parameter.annotation}})
@@ -61,16 +68,31 @@ def classes_in(hint: Any) -> Iterator[type]:
         yield from classes_in(part)
 
 
-def test_required_arguments_have_promised_types() -> None:
+def returned(function: Callable[..., Any]) -> Iterator[Any]:
+    """The type of the result, and those of its parts if it is a response of the API."""
+    annotation = inspect.signature(function, annotation_format=Format.FORWARDREF).return_annotation
+    if annotation is inspect.Signature.empty or (inspect.getdoc(function) or "").startswith("Internal."):
+        return
+    holder = type("Holder", (), {"__annotations__": {"it": annotation}})
+    hints = [typing.get_type_hints(holder, scope_of(function), format=Format.FORWARDREF)["it"]]
+    for hint in hints:
+        yield hint
+        for kind in classes_in(hint):
+            if kind.__module__ == schema.__name__:
+                hints += typing.get_type_hints(kind, localns={"dataclasses": dataclasses}).values()
+
+
+def test_required_arguments_and_results_have_promised_types() -> None:
     found = dict(callables())
     assert {
         "pyminuteman.vips.policy.Policy.judge",
         "pyminuteman.Scope.networks",
         "pyminuteman.kv.Entry.__init__",
     } <= found.keys()
+    assert schema.Outcomes in classes_in(list(returned(found["pyminuteman.node.Node.vips"])))
     missing: dict[str, list[str]] = {}
     for name, function in found.items():
-        for hint in required(function):
+        for hint in (*required(function), *returned(function)):
             for needed in classes_in(hint):
                 if is_ours(needed) and not is_promised(needed):
                     short = re.sub(r"^([a-z_]+\.)+|\.__init__$", "", name)

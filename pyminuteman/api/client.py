@@ -57,11 +57,41 @@ class DaemonClient:
 
     # The node's verbs. They import their types when they are called, so that commands start quickly.
 
+    def status(self) -> schema.Status:
+        """The node's state, problems, sources, kernel tables and held-back changes."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        return self._run(verbs.status())
+
+    def members(self) -> list[schema.Member]:
+        """All members of the cluster, this node first."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        return self._run(verbs.members())
+
     def vips(self) -> list[schema.VIP]:
         """All VIPs with their backends, including why a backend is out."""
         from pyminuteman.api import verbs  # noqa: PLC0415
 
         return self._run(verbs.vips())
+
+    def backends(self, *, since: str = "") -> schema.Backends:
+        """VIPs and refused claims. Pass the ``at`` of an earlier result as ``since`` to get only changed VIPs."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        return self._run(verbs.backends(since))
+
+    def history(self) -> schema.History:
+        """Connections and bytes per second for each VIP over the last 15 minutes."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        return self._run(verbs.history())
+
+    def drains(self) -> list[schema.Drain]:
+        """Current drains, with the nodes that still have connections to each target."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        return self._run(verbs.drains())
 
     def set_vips(self, vips: Iterable[VIP], *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
         """Replace the VIPs of this client's push source, and wait until they work on the daemon's host.
@@ -117,6 +147,32 @@ class DaemonClient:
 
         return self._run(verbs.mark("/v1/undrain", verbs.target(node, backend, vip), reason))
 
+    def set_weight(
+        self, backend: str | Backend, weight: int | None, *, vip: str | VIP | None = None, reason: str = ""
+    ) -> str | None:
+        """Override a backend's weight (0 to 65535) on all nodes, as :meth:`pyminuteman.node.Node.set_weight` does."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        return self._run(verbs.set_weight(backend, weight, vip, reason))
+
+    def forget(self, node: str) -> None:
+        """Forget a dead member, by name, label or id, on all nodes. What only it claimed is removed."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        self._run(verbs.forget(node))
+
+    def confirm(self, held_back: schema.HeldBack, *, namespace: str = "") -> None:
+        """Apply a held-back plan (``kernel[...].held_back`` in the status), unless it has changed since."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        self._run(verbs.confirm(held_back, namespace))
+
+    def reload(self) -> schema.Reloaded:
+        """Reload the configuration. An invalid one raises and changes nothing."""
+        from pyminuteman.api import verbs  # noqa: PLC0415
+
+        return self._run(verbs.reload())
+
     # Any route, as plain data
 
     def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
@@ -127,7 +183,7 @@ class DaemonClient:
             DaemonForbidden: This user has no access.
             DaemonRefused: The daemon rejected the request.
         """
-        return self._json("GET", path + ("?" + urlencode(query) if query else ""))
+        return self._json("GET", _with_query(path, query))
 
     def text(self, path: str) -> str:
         """Fetch a text route such as ``/metrics``. Raises like :meth:`get`."""
@@ -164,7 +220,7 @@ class DaemonClient:
             DaemonRefused: There are too many streams already.
         """
         query = {} if since is None else {"since": str(since), **({"life": life} if life else {})}
-        target = "/v1/events" + ("?" + urlencode(query) if query else "")
+        target = _with_query("/v1/events", query)
         kind = ""
         with closing(self._channels.lines(target)) as lines:
             for line in lines:
@@ -200,7 +256,7 @@ class DaemonClient:
     def _typed(self, call: Call) -> object:
         from pyminuteman.api.structs import from_plain  # noqa: PLC0415
 
-        plain = self._json(call.method, call.route, call.body)
+        plain = self._json(call.method, _with_query(call.route, call.query), call.body)
         try:
             answer = from_plain(call.answer, dict(plain))
         except (TypeError, ValueError) as error:
@@ -211,6 +267,10 @@ class DaemonClient:
 
     def _json(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> Any:
         return _parse(self._channels.fetch(method, path, body), self._path)
+
+
+def _with_query(route: str, query: Mapping[str, str] | None) -> str:
+    return f"{route}?{urlencode(query)}" if query else route
 
 
 def _parse(body: bytes, path: Path) -> Any:

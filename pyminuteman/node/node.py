@@ -143,7 +143,8 @@ class Node(Handle):
     ) -> None:
         """Wait until a backend passes its health check, and this host sends it connections or has it standing by.
 
-        A backend is not ready while it is unchecked, drained, or in use only because its VIP fails open.
+        One that you have given weight 0 stands by, so a canary can be vetted before it gets clients. A backend is not ready
+        while it is unchecked, drained, or in use only because its VIP fails open.
 
         Args:
             backend: A ``Backend``, or an address and port: ``10.0.0.5:8080``. If no VIP lists it yet, this waits for that too.
@@ -281,7 +282,10 @@ class Node(Handle):
     async def set_weight(
         self, backend: str | Backend, weight: int | None, *, vip: str | VIP | None = None, reason: str = ""
     ) -> str | None:
-        """Override a backend's weight (0 to 65535) on all hosts. None restores the source's weight."""
+        """Override a backend's weight (0 to 65535) on all hosts. None restores the source's weight.
+
+        It raises ``NotNow`` if the schedulers of all the VIPs would ignore the weight, and returns a warning if some would.
+        """
         if weight is not None and (type(weight) is not int or not 0 <= weight <= WEIGHT_MAX):
             raise ValueError(f"weight: expected a whole number from 0 to {WEIGHT_MAX}, or None, not {weight!r}")
         target = find_backend(backend_text(backend), vip_text(vip), await self._observe())

@@ -36,6 +36,33 @@ async def test_a_backend_is_ready_only_while_it_passes_its_check(check):
         assert rows(kernel) == BOTH
 
 
+@pytest.mark.parametrize("check", [None, HTTP])
+async def test_a_canary_with_weight_0_is_vetted_on_every_node(check):
+    kernels = FakeKernel(), FakeKernel()
+    async with member("a", kernels[0], settings=QUICK) as a, member("b", kernels[1], a, settings=QUICK) as b:
+        for kernel in kernels:
+            kernel.set_healthy(FIRST, False)  # the release that it is to replace
+            kernel.set_healthy(SECOND, False)
+        await a.set_vips(web(check, ONE, replace(TWO, weight=0)))
+        await times_out(a.wait_ready, "fails its health check", backend=SECOND)
+        for kernel in kernels:
+            kernel.set_healthy(SECOND, True)
+        for node in a, b:
+            await node.wait_ready(SECOND, timeout_seconds=20)
+        assert rows(kernels[0])["198.18.0.1:80"]["10.0.0.6"] == 0
+
+
+async def test_weight_0_hides_neither_a_drain_nor_the_word_of_a_source():
+    async with open_node(kernel=FakeKernel(), settings=QUICK) as node:
+        await node.set_vips(web(None, ONE, replace(TWO, weight=0, is_halted=True)))
+        await node.set_weight(FIRST, 0)
+        await node.wait_ready(FIRST)
+        await node.drain(backend=FIRST)
+        await times_out(node.wait_ready, "an operator drains it", backend=FIRST)
+        await node.set_weight(SECOND, 0)
+        await times_out(node.wait_ready, "weight 0", backend=SECOND)
+
+
 async def test_an_old_result_does_not_make_a_backend_ready():
     kernel = FakeKernel()
     async with open_node(kernel=kernel, settings={"health": {"interval_seconds": 3600}}) as node:
