@@ -31,6 +31,7 @@ TYPED = {
     "docs/sources/etcd.md": "sources/test_etcd.py",
     "docs/sources/kubernetes.md": "docs/test_kubernetes_page.py",
     "docs/sources/push.md": "support/pages/one_host.py",
+    "docs/troubleshooting.md": "docs/test_troubleshooting.py",
     "docs/tutorial.md": "packaging/fresh_debian.py",
     "docs/web-page.md": "packaging/pages_as_typed.py",
     "docs/without-a-daemon.md": "support/pages/one_host.py",
