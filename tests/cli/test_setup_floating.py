@@ -167,7 +167,7 @@ def test_floating_addresses_are_set_up_and_inherited(tmp_path):
     assert at_boot(third) == []
 
     before = files_in(first)
-    forwarding = "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"
+    forwarding = "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding > /dev/null"
     marks = "echo 1 > /proc/sys/net/ipv4/tcp_fwmark_accept"
     told, _ = json.JSONDecoder().raw_decode(
         on_lan(first, 1, "init", *options, "-o", "json", more=f"{forwarding}; {marks}").stdout
