@@ -5,7 +5,6 @@ from pathlib import Path
 
 from pyminuteman._system.local_addresses import address_towards, is_own
 from pyminuteman.addresses import WILDCARDS, Endpoint
-from pyminuteman.cli.check_config.hosts import addresses_of_nodes
 from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration
 from pyminuteman.extras import MissingExtra, check_extra
@@ -47,6 +46,7 @@ def file_remarks(config: Configuration, draft: Path | None = None) -> tuple[list
     local_kinds = {source.kind for source in config.sources if kind_of(source.kind).is_path}
     if not local_kinds and draft is None:
         return [], []
+    from pyminuteman.cli.check_config.hosts import addresses_of_nodes  # noqa: PLC0415 - slow to import
     from pyminuteman.node.dry_run import rehearse, rehearse_draft  # noqa: PLC0415 - slow to import
 
     hosts = addresses_of_nodes(config)

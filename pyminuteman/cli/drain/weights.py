@@ -17,5 +17,5 @@ def rehearse_weight(weight: int, rows: Sequence[tuple[dict[str, Any], dict[str, 
 
 def _weighed(vip: dict[str, Any], row: dict[str, Any]) -> Weighed:
     override = row["weight_set"]
-    scheduler = vip["settings"].get("scheduler", vip["scheduler"])
+    scheduler = vip.get("settings", {}).get("scheduler", vip["scheduler"])
     return Weighed(vip["vip"], scheduler, row["weight"], None if override is None else override["weight"])
