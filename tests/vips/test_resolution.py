@@ -434,6 +434,19 @@ def test_the_cause_of_an_outage_also_covers_the_backends_that_have_long_failed(r
     assert FailedOpen(WEB, ServiceKey.tcp("11.0.0.1", 80), reason, has_long_failures=True).cause == cause
 
 
+def test_the_cause_of_an_outage_counts_the_backends_that_do_not_fail() -> None:
+    def explained(*backends: Backend, failing: list[Backend], lost: str = "") -> str:
+        unhealthy = frozenset((WEB, backend.key) for backend in failing)
+        adjustments = Adjustments(unhealthy=unhealthy, drained=frozenset({(WEB, A.key)}))
+        (failure,) = resolved(*backends, reach={lost: Reach.DOWN}, adjustments=adjustments).failed_open
+        return str(failure).removeprefix(f"{WEB} is down: ").removesuffix(". It still sends its clients to the failed ones")
+
+    assert explained(A, B, failing=[B]) == "1 backend fails its health check, and 1 is drained"
+    assert explained(A, B, C, failing=[B, C]) == "2 backends fail their health checks, and 1 is drained"
+    assert explained(B, C, failing=[B], lost=C.agent) == "1 backend fails its health check, and 1 is on an unreachable host"
+    assert explained(B, Backend("10.0.0.4", 80, 0), failing=[B]) == "1 backend fails its health check, and 1 has weight 0"
+
+
 def test_a_backend_fails_behind_the_vip_that_is_named_or_else_behind_all() -> None:
     adjustments = Adjustments(unhealthy=frozenset({(WEB, A.key), (None, B.key)}))
     assert [adjustments.fails(WEB, backend) for backend in (A, B, C)] == [True, True, False]
