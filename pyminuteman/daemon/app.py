@@ -47,6 +47,7 @@ async def run(
                 parts = parts_of(node)
                 reloader = Reloader(parts=parts, load=load)
                 parts.status.reporters.append(reloader.problems)
+                parts.status.doubts_unchecked = True
                 api = replace(
                     parts.api(),
                     plain_config=lambda: plain(parts.configurator.config),

@@ -1,7 +1,7 @@
 """The status summary: the problems in a few words each, with their age and what they affect. Pure.
 
 Drains and backends of weight 0 are not problems, but a VIP left without a usable backend is always named, even if that is on
-purpose. An isolated or starting node reports ``unknown``.
+purpose. A node reports ``unknown`` while it is isolated, and after a start until it knows its members and what its checks say.
 """
 
 from collections import Counter
@@ -17,7 +17,7 @@ from pyminuteman.views.since import Since, backend_since, member_since
 from pyminuteman.vips.choosing.containers import with_containers
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.naming.names import vip_name
-from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.resolution import Reason, Resolution
 from pyminuteman.vips.table.failures import count_working, failing
 
 _MAX_FINDINGS: Final = 5
@@ -49,19 +49,25 @@ def summary_view(observation: Observation, state: str, problems: Sequence[schema
     ]
     if "out" in vip_states or any(problem.kind == "sync_failed" for problem in problems):
         verdict = "bad"
-    elif not vips and (state == "waiting" or observation.isolation):
+    elif not vips and (state == "waiting" or observation.isolation or observation.unmet):
         verdict = "unknown"
     elif _lacks_holder(observation, problems):
         verdict = "bad"
+    elif findings:
+        verdict = "degraded"
     else:
-        verdict = "degraded" if findings else "good"
+        verdict = "unknown" if observation.undecided else "good"
     text = "; ".join(finding.text for finding in findings)
     if verdict == "good":
         nodes = 1 + sum(member.status is not MemberStatus.LEFT for member in observation.members.values())
         text = f"All is well: {_counted(len(observation.desired.resolutions), 'VIP')}, {_counted(nodes, 'node')}"
-    return schema.Summary(
-        verdict, text or "Starting: the kernel's table is not up to date yet", findings, _drained(observation), brief
-    )
+    return schema.Summary(verdict, text or _why_starting(observation), findings, _drained(observation), brief)
+
+
+def _why_starting(observation: Observation) -> str:
+    if observation.undecided:
+        return f"Starting: waiting for the first health checks of {_counted(observation.undecided, 'backend')}"
+    return "Starting: the kernel's table is not up to date yet"
 
 
 def counts_if_many(states: Sequence[str], noun: str) -> list[schema.Finding]:
@@ -94,6 +100,8 @@ def _truncate(findings: Sequence[schema.Finding], noun: str, total: int = 0) -> 
 
 
 def _problem(observation: Observation, problem: schema.Problem) -> schema.Finding:
+    if problem.kind == "starting":
+        return _finding("unheard", problem.text, None)
     if problem.kind != "isolated":
         return schema.Finding("problem", problem.text, None, None, None)
     unheard = [member for member in observation.members.values() if member.status is MemberStatus.UNHEARD]
@@ -126,7 +134,17 @@ def _vips(observation: Observation, troubled: Sequence[tuple[str, VIPKey, Resolu
 
 def _vip(observation: Observation, state: str, resolution: Resolution) -> schema.Finding:
     vip = resolution.vip
-    return _finding(state, f"{shown_name(vip)}{shortage(resolution)}", _since(observation, resolution), vip=str(vip.key))
+    text = f"{shown_name(vip)}{shortage(resolution)}{_drained_among_failed(resolution)}"
+    return _finding(state, text, _since(observation, resolution), vip=str(vip.key))
+
+
+def _drained_among_failed(resolution: Resolution) -> str:
+    """For a VIP that refuses its clients, an undrain may be the quickest repair."""
+    if len(resolution.exclusions) < len(resolution.vip.backends):
+        return ""
+    drained = sum(exclusion.reason is Reason.DRAINED for exclusion in resolution.exclusions)
+    failed = len(failing(resolution))
+    return f" ({failed} failed, {drained} drained)" if failed and drained else ""
 
 
 def _since(observation: Observation, resolution: Resolution) -> Since | None:

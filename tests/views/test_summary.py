@@ -11,13 +11,14 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.operators.overrides import Override
 from pyminuteman.membership import Member, MemberStatus
+from pyminuteman.views.node import status_view
 from pyminuteman.views.vip_state import vip_state
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import VIP, Backend, VIPKey
-from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
+from pyminuteman.vips.resolution import Adjustments, Reach
 from pyminuteman.vips.table.desired import DesiredState, DesiredTable
 from pyminuteman.vips.table.state_times import VIPTimes
-from tests.api.double import CLOCK, OTHER, WALL, record
+from tests.api.double import CLOCK, DEAD, OTHER, WALL, record
 from tests.support.api.three_hosts import API, DRAIN, HOSTS, ONE, THREE, TWO, UP, WEB, desired, seen, summary
 
 
@@ -69,6 +70,26 @@ def test_unknown_is_neither_good_nor_bad() -> None:
     assert (found.findings[0].state, found.findings[0].since) == ("unheard", "2026-11-28T04:17:00.123Z")
     starting = summary(seen(kernels=()))
     assert (starting.verdict, starting.text) == ("unknown", "Starting: the kernel's table is not up to date yet")
+
+
+def test_a_restarted_node_says_that_it_does_not_know_its_members() -> None:
+    status = status_view(seen({"two": MemberStatus.ALIVE}, unmet={DEAD}, unlisted=(record(DEAD, "three", "10.0.0.3"),)))
+    text = "this node has just started, and does not know its members yet: it has not heard from three"
+    assert (status.summary.verdict, status.summary.text) == ("unknown", text)
+    assert [(problem.kind, problem.text) for problem in status.problems] == [("starting", text)]
+
+
+def test_undecided_checks_after_a_restart_are_not_called_well() -> None:
+    found = summary(seen(undecided=2))
+    assert (found.verdict, found.text) == ("unknown", "Starting: waiting for the first health checks of 2 backends")
+
+
+def test_a_vip_that_refuses_its_clients_counts_drains_apart_from_failures() -> None:
+    table = DesiredTable()
+    table.replace([Claim(VIP(API, [Backend(host, 8080) for host in HOSTS], VIPSettings(when_all_fail="refuse")), "file", "n1")])
+    table.adjust(Adjustments(unhealthy=frozenset({(None, ONE), (None, TWO)}), drained=frozenset({(None, THREE)})))
+    found = summary(seen(desired=table.refresh(lambda _agent: Reach.UP)))
+    assert found.text.endswith("refuses its clients: all 3 backends are out (2 failed, 1 drained)")
 
 
 def test_a_local_problem_prevents_a_good_verdict() -> None:

@@ -36,6 +36,9 @@ def of_this_member(observation: Observation) -> Found:
     """What keeps this node from its cluster."""
     if observation.isolation:
         yield "isolated", f"this node cannot reach any other node: {observation.isolation}{_how_to_forget(observation)}"
+    if observation.unmet:
+        unmet = abbreviate(sorted(map(observation.names(), observation.unmet)))
+        yield "starting", f"this node has just started, and does not know its members yet: it has not heard from {unmet}"
     for clone in observation.clones[:LISTED_MAX]:
         text = (
             f"two hosts, {' and '.join(clone.endpoints)}, have the identity of {clone.name} "
