@@ -183,6 +183,26 @@ def test_invalid_token_files_are_rejected(tmp_path: Path, text: str, mode: int, 
 
 
 @pytest.mark.trio
+@pytest.mark.parametrize(
+    ("path", "sent", "words", "challenge"),
+    [
+        ("/", {"Accept": "text/html"}, b"Enter any user name, and the token as the password", "Basic"),
+        ("/", {"Accept": "text/html", "Authorization": "Basic eDp5"}, b"<h1>The token is wrong", "Bearer"),
+        ("/?login", {"Accept": "text/html", "Authorization": "Basic eDp5"}, b"<h1>The token is wrong", "Basic"),
+        ("/v1/status", {"Authorization": "Bearer x"}, b'"message":"the token is wrong"', "Basic"),
+    ],
+)
+async def test_a_wrong_token_is_called_wrong(
+    token_file: Path, path: str, sent: dict[str, str], words: bytes, challenge: str
+) -> None:
+    async with open_api(Double(), ApiOptions(socket=None, tcp=LOOPBACK, token_file=token_file)) as api:
+        assert api.tcp is not None
+        status, headers, body = await ask_tcp(api.tcp, http("GET", path, Host=str(api.tcp), **sent))
+    assert (status, headers["www-authenticate"].split()[0]) == (401, challenge)
+    assert words in body
+
+
+@pytest.mark.trio
 async def test_tcp_needs_a_token_for_all_but_healthz(token_file: Path) -> None:
     double = Double()
     basic = b64encode(f"anybody:{SECRET}".encode()).decode()
