@@ -8,7 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -48,13 +48,21 @@ def title_of(number: int) -> str:
     return f"Café {number}" if number % 50 == 3 else f"service-{number} of the team that looks after orders and their payments"
 
 
-class PageNode:
-    """``url`` has the token as its password, with which a browser logs in."""
+def free_place() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"127.0.0.1:{free.getsockname()[1]}"
 
-    def __init__(self, directory: Path, vips: int, *, tls: bool) -> None:
-        self._directory, self._failing = directory, set[str]()
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            place = f"127.0.0.1:{free.getsockname()[1]}"
+
+class PageNode:
+    """``url`` has the token as its password, with which a browser logs in.
+
+    ``vips`` is a number of ordinary VIPs, or the entries of a file. ``arguments`` are those of ``open_node``.
+    """
+
+    def __init__(self, directory: Path, vips: int | Sequence[Mapping[str, Any]], *, tls: bool, **arguments: object) -> None:
+        directory.mkdir(exist_ok=True)
+        self._directory, self._failing, self._arguments = directory, set[str](), arguments
+        place = free_place()
         self.url = f"{'https' if tls else 'http'}://anna:{TOKEN}@{place}/"
         self.socket = directory / "api.sock"
         self._api = {"socket": str(self.socket), "tcp": place, "token_file": str(directory / "tokens")}
@@ -63,9 +71,10 @@ class PageNode:
             pem.touch(0o600)
             trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
             self._api |= {"cert": str(pem), "key": str(pem)}
-        entries = [{"listen": vip_of(at), "title": title_of(at), "backend": backends_of(at)} for at in range(vips)]
-        (directory / "vips.json").write_text(json.dumps({"vip": entries}))
-        self._vips = vips
+        if isinstance(vips, int):
+            vips = [{"listen": vip_of(at), "title": title_of(at), "backend": backends_of(at)} for at in range(vips)]
+        (directory / "vips.json").write_text(json.dumps({"vip": vips}))
+        self._vips = len(vips)
 
     def start(self, token: str = TOKEN) -> None:
         tokens = self._directory / "tokens"
@@ -76,12 +85,14 @@ class PageNode:
             "state_directory": str(self._directory / "state"),
             "sources": {"files": f"file:{self._directory}/vips.json"},
             "settings": {"api": self._api, "health": {"interval_seconds": 1, "rise": 1, "fall": 1}},
+            **self._arguments,
         }
         command = [sys.executable, "-c", _MAIN, json.dumps([arguments, sorted(self._failing)])]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self._process.stdout is not None
         assert self._process.stdout.readline() == "ready\n"
-        until(self._has_checked_all, "the first checks")
+        if self._vips:
+            until(self._has_checked_all, "the first checks")
 
     def _has_checked_all(self) -> bool:
         vips = self.get("/v1/backends")["vips"]
@@ -123,8 +134,10 @@ class PageNode:
 
 
 @contextmanager
-def page_node(directory: Path, vips: int, *, tls: bool = False) -> Iterator[PageNode]:
-    node = PageNode(directory, vips, tls=tls)
+def page_node(
+    directory: Path, vips: int | Sequence[Mapping[str, Any]], *, tls: bool = False, **arguments: object
+) -> Iterator[PageNode]:
+    node = PageNode(directory, vips, tls=tls, **arguments)
     try:
         node.start()
         yield node

@@ -1,6 +1,7 @@
 // Takes over the page that the server rendered, and keeps it up to date. It asks for new events every two seconds, which costs the daemon
-// little, and they say what to ask for again. Statistics and the open VIPs are asked for every three seconds, or less often if they have
-// thousands of backends. All else is asked for every half a minute, for ages and links change without an event.
+// little, and they say what to ask for again. The status can change without an event, so it is asked for as often, unless it is slow to come.
+// Statistics and the open VIPs are asked for every three seconds, or less often if they have thousands of backends. All else is asked for
+// every half a minute, for ages and links change without an event.
 // The page is called live only while no answer is overdue.
 
 import { Feeds, isLoggedOut } from "./api.js";
@@ -15,6 +16,8 @@ import { Overview } from "./overview.js";
 import { VIPs } from "./vips.js";
 
 const EVENTS_MS = 2000;
+const STATUS_SHARE = 50; // the status may cost the daemon a fiftieth of a processor
+const STATUS_MOST_MS = 10000;
 const COUNTERS_MS = 3000;
 const BACKENDS_PER_TURN = 2000; // the statistics of so many in each turn cost the daemon a hundredth of a processor
 const TURNS_MOST = 3; // a longer pause would leave gaps in the charts
@@ -28,7 +31,7 @@ const graph = new Graph();
 const vips = new VIPs(refreshWatched);
 const members = new Members();
 const backends = new Backends();
-const events = new Events({ arrived, missed: refreshAll });
+const events = new Events({ arrived, missed: refreshAll, restarted });
 const links = new Links({
   vip: (name, bringOut) => vips.line(name, bringOut),
   node: (name, bringOut) => members.row(name, bringOut),
@@ -44,8 +47,18 @@ const URLS = {
 };
 const feeds = new Feeds(URLS, { backends: (known, said) => backends.merge(known, said) }, "events", answered);
 
+let memberCounts = null;
+let doubt = ""; // why the last status may no longer hold; only a new status ends that, and no other answer
+
 const show = {
-  status: (data) => overview.update(data),
+  status: (data) => {
+    doubt = "";
+    overview.update(data);
+    const counts = JSON.stringify(data.members);
+    // A member that was lost before the daemon's start appears without an event.
+    if (memberCounts !== null && counts !== memberCounts) feeds.refresh("members", "topology", "backends");
+    memberCounts = counts;
+  },
   members: (data) => {
     members.update(data);
     if (feeds.all.topology.data) graph.update(feeds.all.topology.data, data);
@@ -82,6 +95,17 @@ function refreshAll() {
   feeds.refresh("status", "members", "topology", "backends");
 }
 
+function refreshStatus() {
+  const { data, took, running, startedAt } = feeds.all.status;
+  const pause = data?.summary.verdict === "unknown" ? 0 : Math.min(STATUS_SHARE * took, STATUS_MOST_MS);
+  if (!running && performance.now() - startedAt >= pause) feeds.refresh("status");
+}
+
+function restarted() {
+  doubt ||= "The daemon has restarted.";
+  refreshAll();
+}
+
 // Which answers an event may have changed.
 function arrived(kinds) {
   const about = (...words) => [...kinds].some((kind) => words.some((word) => kind.startsWith(word)));
@@ -102,7 +126,7 @@ function whyUnknown(isLost, heardAt) {
   if (isLoggedOut) return "The daemon no longer accepts your token. Reload the page to log in again.";
   if (isLost) return heardAt ? `The daemon has not answered since ${when(heardAt)}.` : "The daemon does not answer.";
   if (status.overdue) return `The daemon has not reported its state${status.goodAt ? ` since ${when(status.goodAt)}` : ""}.`;
-  return "";
+  return doubt;
 }
 
 // One line for what one has to know before trusting the page: whether this is now.
@@ -128,6 +152,7 @@ function showConnection() {
   else if (feeds.isBehind) [word, text] = ["waiting", `catching up, showing data from ${when(feeds.all.events.goodAt)}`];
   setMark(connection, word, text);
   const unknown = whyUnknown(isLost, heardAt);
+  if (isLost) doubt = unknown;
   document.documentElement.classList.toggle("stale", unknown !== "");
   overview.summary.setUnknown(unknown);
   vips.showAges();
@@ -158,7 +183,10 @@ function themes() {
 
 themes();
 feeds.refresh(...Object.keys(URLS));
-setInterval(() => feeds.refresh("events"), EVENTS_MS);
+setInterval(() => {
+  feeds.refresh("events");
+  refreshStatus();
+}, EVENTS_MS);
 let turnsWaited = 0;
 setInterval(() => {
   turnsWaited += 1;

@@ -19,8 +19,9 @@ const GROUPS = [
 ];
 
 export class Events {
-  // `arrived` is called with the kinds that came; `missed` when anything may have happened.
-  constructor({ arrived, missed }) {
+  // `arrived` is called with the kinds that came; `missed` when anything may have happened; `restarted` when another daemon answers.
+  constructor({ arrived, missed, restarted }) {
+    this.restarted = restarted;
     this.arrived = arrived;
     this.missed = missed;
     this.known = new Map();
@@ -45,8 +46,8 @@ export class Events {
       this.life = life; // and these are all events that it has
       this.series += 1;
       this.newest = 0;
-      this.note("The daemon has restarted.", 0, events[0]);
-      this.missed();
+      this.note("The daemon has restarted.", 0, events[0]).isRestart = true;
+      this.restarted();
     } else if (oldest > this.newest + 1) {
       this.note(`${plural(oldest - this.newest - 1, "event")} dropped before this page could fetch them.`, this.newest, events[0]);
       this.missed();
@@ -61,7 +62,9 @@ export class Events {
   note(text, id, later) {
     const key = `${this.series}/${id}/note`;
     const time = later?.time ?? new Date().toISOString();
-    this.known.set(key, { key, id: id + 0.5, series: this.series, time, kind: "note", text, fresh: true });
+    const note = { key, id: id + 0.5, series: this.series, time, kind: "note", text, fresh: true };
+    this.known.set(key, note);
+    return note;
   }
 
   take(events) {
@@ -125,5 +128,8 @@ function markOf({ kind, data }) {
   return MEANT[data?.reason] ?? usual;
 }
 
-// Strictly by time: what takes longer to find out is told later, with the time when it happened.
-const older = (one, other) => (one.time < other.time ? -1 : one.time > other.time ? 1 : one.series - other.series || one.id - other.id);
+// One daemon's events go by time: what takes longer to find out is told later, with the time when it happened. Its start comes before them all.
+const older = (one, other) =>
+  one.series - other.series ||
+  Boolean(other.isRestart) - Boolean(one.isRestart) ||
+  (one.time < other.time ? -1 : one.time > other.time ? 1 : one.id - other.id);

@@ -4,6 +4,16 @@ import { part, setText } from "./dom.js";
 
 export const fragment = (kind, name) => `#${kind}=${encodeURI(name).replaceAll("#", "%23")}`;
 
+// People type titles such as "100% up", where the percent sign encodes nothing.
+const decoded = (text) =>
+  text.replace(/(%[0-9a-f]{2})+/gi, (run) => {
+    try {
+      return decodeURIComponent(run);
+    } catch {
+      return run;
+    }
+  });
+
 export class Links {
   // `shown` has, by kind, what finds the element of a name and brings it out: null when there is none, undefined while that is not known.
   constructor(shown) {
@@ -12,6 +22,8 @@ export class Links {
     this.marked = null;
     this.isFirst = true;
     addEventListener("hashchange", () => this.follow());
+    // Whoever uses a filter has moved on, and an answer that is still due must not take them back.
+    for (const kind of ["input", "change"]) addEventListener(kind, () => (this.arrived = true), { capture: true });
     addEventListener("click", ({ target }) => {
       const again = location.hash && target.closest("a")?.getAttribute("href") === location.hash; // which is no change
       if (again) this.follow();
@@ -21,13 +33,9 @@ export class Links {
 
   follow() {
     const [, kind, name] = /^#(vip|node)=(.+)$/.exec(location.hash) ?? [];
-    try {
-      this.wanted = kind ? [kind, decodeURIComponent(name)] : null;
-    } catch {
-      this.wanted = [kind, name]; // no encoding: a percent sign in the name
-    }
+    this.wanted = kind ? [kind, decoded(name)] : null;
     history.scrollRestoration = this.wanted ? "manual" : "auto"; // after a reload, the old position is that of another row
-    this.arrived = false;
+    this.arrived = this.hasShownNotice = false;
     this.look(!this.isFirst);
     this.isFirst = false;
   }
@@ -42,7 +50,12 @@ export class Links {
       found?.classList.add("target");
       this.marked = found;
     }
-    if (!found || this.arrived) return;
+    if (this.arrived) return;
+    if (found === null && !this.hasShownNotice) {
+      this.hasShownNotice = true;
+      this.notice.scrollIntoView({ block: "center" });
+    }
+    if (!found) return;
     this.arrived = isComplete;
     found.scrollIntoView({ block: found.matches("tr") ? "center" : "start" });
   }

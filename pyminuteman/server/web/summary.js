@@ -16,14 +16,12 @@ function target({ state, node, vip }, firsts) {
   return firsts[word] ? fragment("vip", firsts[word]) : "#vips";
 }
 
-// Beside a node that is not well, VIPs have no time: as a rule it is the node's.
 const items = (findings, firsts) =>
   findings.map((finding) => {
-    const { state, text, since, node } = finding;
+    const { state, text, since } = finding;
     const href = target(finding, firsts);
-    const hasTime = since && (node || !findings.some((other) => other.node));
-    const moment = hasTime && h("time", { datetime: since, title: since }, when(since));
-    const time = hasTime ? h("span", { class: "since" }, ` ${sinceWord(finding)} `, moment) : null;
+    const moment = since && h("time", { datetime: since, title: since }, when(since));
+    const time = since ? h("span", { class: "since" }, ` ${sinceWord(finding)} `, moment) : null;
     return h("li", { class: `is-${state}` }, href ? h("a", { href }, text) : text, time);
   });
 

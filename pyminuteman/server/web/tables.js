@@ -1,8 +1,11 @@
 // Tables, as page.json describes them: the same columns as in the page that the server rendered, and some that only scripts can fill.
 
 import { h, keyed, mark, set, setText } from "./dom.js";
-import { signed, sinceWord, when } from "./format.js";
+import { plural, signed, sinceWord, when } from "./format.js";
 import { fragment } from "./links.js";
+
+const ROWS_FIRST = 50;
+const ROWS_MORE = 200; // thousands at once would stall the page
 
 const time = (moment) => h("time", { datetime: moment, title: moment }, when(moment));
 const node = (name) => (name ? h("a", { href: fragment("node", name) }, name) : "");
@@ -46,6 +49,42 @@ export function table(caption, columns) {
     set(frame, "aria-label", scrolls ? `Table: ${caption}` : null);
   }).observe(frame);
   return [frame, body];
+}
+
+// How many rows a long table shows, with the buttons that change that. `changed` shows the table again.
+export class RowLimit {
+  constructor(noun, changed) {
+    this.noun = noun;
+    this.reset();
+    this.more = h("button", { type: "button", class: "quiet" });
+    this.fewer = h("button", { type: "button", class: "quiet" }, "Show fewer");
+    this.buttons = [this.more, this.fewer];
+    this.more.addEventListener("click", () => {
+      this.most += ROWS_MORE;
+      changed();
+    });
+    this.fewer.addEventListener("click", () => {
+      this.reset();
+      changed();
+      this.more.focus(); // which also brings the shorter table back into view
+    });
+  }
+
+  reset() {
+    this.most = ROWS_FIRST;
+  }
+
+  // The items that fit, in their order. Those with the lowest `rank` get the room.
+  choose(items, rank) {
+    const left = items.length - this.most;
+    const all = plural(items.length, this.noun);
+    this.more.hidden = left <= 0;
+    this.fewer.hidden = Math.min(this.most, items.length) <= ROWS_FIRST;
+    setText(this.more, left > ROWS_MORE ? `Show ${ROWS_MORE} more of ${all}` : `Show all ${all}`);
+    if (left <= 0) return items;
+    const chosen = new Set(items.toSorted((one, other) => rank(one) - rank(other)).slice(0, this.most));
+    return items.filter((item) => chosen.has(item));
+  }
 }
 
 // Like keyed, for rows of a table. `own` has the columns that say more than the field of that name, or say it otherwise. A cell is written again

@@ -1,22 +1,24 @@
-// The VIPs with their backends: a line each, that opens to a table. Lines in trouble come first, and rows keep their order;
+// The VIPs with their backends: a line each, that opens to a table. Lines in trouble come first, and so do failed backends;
 // a table is made when it is opened, and curves are drawn where they are seen, so that thousands of backends cost what is on the screen.
 
 import { COLUMNS, TROUBLES, VIP_WORDS, h, keyed, mark, set, setMark, setNote, setText, takeOver, tools } from "./dom.js";
+import { wordTests } from "./filter.js";
 import { age, bytes, count, folded, natural, plural, signed } from "./format.js";
 import { fragment } from "./links.js";
-import { ROWS_FIRST, worstFirst } from "./members.js";
 import { draw, sparkline } from "./sparkline.js";
 import { Curves, Meter, addressOf, sumOf } from "./statistics.js";
-import { rows, table } from "./tables.js";
+import { RowLimit, rows, table } from "./tables.js";
 
 const OPEN_MOST = 15; // backends in all, up to which every table stands open (as page.py has it)
 const FOUND_MOST = 60; // and of those that a filter has found
 const LINES_FIRST = 200;
 const NAMED_MOST = 100; // open lines that a request names; of more, the statistics of all backends are asked for
+const NAMESAKES_MOST = 10;
 const CURRENT_MS = 5000; // an open line that is older shows its age
 const roomy = matchMedia("(min-width: 40.01rem)"); // elsewhere a closed line says enough, and a table pushes all else away
 const NOT_IN = ["failed", "drained", "idle"]; // the worst first
 const STATES = { VIPs: [...TROUBLES, "up"], Backends: ["in", ...NOT_IN] };
+const STATE_WORDS = Object.values(STATES).flat();
 const BACKEND = [...COLUMNS.backends, ...COLUMNS.live];
 
 // The words of the commands. page.py has these functions too.
@@ -27,6 +29,11 @@ function backendWord(backend) {
   if (backend.failing) return "failed";
   return backend.state === "in" ? "in" : "idle";
 }
+
+const backendRank = (backend) => [...NOT_IN, "in"].indexOf(backendWord(backend));
+
+const failedFirst = (one, other) =>
+  (backendWord(other) === "failed") - (backendWord(one) === "failed") || natural(addressOf(one), addressOf(other));
 
 function rank(vip) {
   const at = TROUBLES.indexOf(vipWord(vip));
@@ -69,7 +76,7 @@ function places(vip) {
 
 // What the title does not say of that.
 function furtherPlaces(vip) {
-  const ports = vip.settings.more_ports ?? [];
+  const ports = vip.settings?.more_ports ?? [];
   const parts = [vip.name || vip.host_ports.length ? places(vip) : "", ports.length ? `also at port ${ports.join(", ")}` : ""];
   return parts.filter(Boolean).join(", ");
 }
@@ -82,15 +89,16 @@ const CALLED = [
   (vip) => vip.addresses,
 ];
 
+// All VIPs that have the name in the most exact sense in which any has it.
 function called(vips, name) {
   for (const spelling of [(text) => text, folded]) {
     const wanted = spelling(name);
     for (const namesOf of CALLED) {
-      const found = vips.find((vip) => namesOf(vip).some((text) => text && spelling(text) === wanted));
-      if (found) return found;
+      const found = vips.filter((vip) => namesOf(vip).some((text) => text && spelling(text) === wanted));
+      if (found.length) return found;
     }
   }
-  return null;
+  return [];
 }
 
 function titleOf(backend) {
@@ -138,7 +146,7 @@ class Traffic {
 class Line {
   constructor(vip) {
     this.vip = vip;
-    this.most = ROWS_FIRST;
+    this.limit = new RowLimit("backend", () => this.show());
     this.isOpen = false; // as far as this script knows, so a difference is the user's doing
     this.staysOpen = false; // without a filter
     this.chosenAt = 0; // when the user opened it; 0 if somebody else did, or it is closed
@@ -151,11 +159,6 @@ class Line {
     this.outage = h("span", { class: "outage" });
     this.why = h("span", { class: "why" });
     this.age = h("span", { class: "age" });
-    this.more = h("button", { type: "button", class: "quiet" });
-    this.more.addEventListener("click", () => {
-      this.most = Infinity;
-      this.show();
-    });
     const link = h("a", { class: "link", href: fragment("vip", vip.vip), title: "Link to this VIP" }, "#");
     const summary = h(
       "summary",
@@ -171,7 +174,8 @@ class Line {
     );
     this.dnsName = h("code", {});
     this.dns = h("p", { class: "dns" }, "DNS name: ", this.dnsName);
-    this.inside = h("div", {}, this.dns);
+    this.namesakes = h("p", { class: "namesakes", hidden: true });
+    this.inside = h("div", {}, this.namesakes, this.dns);
     this.element = h("details", { class: "vip" }, summary, this.inside);
     this.element.addEventListener("toggle", () => {
       if (this.element.open !== this.isOpen) this.choose(this.element.open);
@@ -188,20 +192,21 @@ class Line {
     };
   }
 
-  update(vip, wanted, state) {
-    const asked = `${state} ${wanted}`;
+  update(vip, tests, state) {
+    const asked = [state, ...tests.map((test) => test.word)].join(" ");
     if (this.rows && vip === this.vip && asked === this.asked) return; // of many, one has changed
     this.vip = vip;
     this.asked = asked;
-    const matches = (text) => folded(text).includes(wanted);
-    // Only from its beginning, or a piece of the zone would match every named VIP.
-    const isNamed = () => vip.dns_name?.startsWith(wanted) || [vip.name, vip.title, vip.vip, places(vip)].some(matches);
-    const whole = !wanted || vipWord(vip) === wanted || isNamed();
+    // A DNS name counts only from its beginning, or a piece of the zone would match every named VIP.
+    const hasDNSName = (word) => !STATE_WORDS.includes(word) && vip.dns_name?.startsWith(word);
+    const isOfVIP = (test) => hasDNSName(test.word) || test.isIn([vip.name, vip.title, vip.vip, places(vip)]) || vipWord(vip) === test.word;
+    const ofBackends = tests.filter((test) => !isOfVIP(test)); // the words that a row must have
+    const whole = ofBackends.length === 0;
     const hasState = state === "" || vipWord(vip) === state;
-    const backends = vip.backends.map((row) => withReason(row, vip)).sort((one, other) => natural(addressOf(one), addressOf(other)));
+    const backends = vip.backends.map((row) => withReason(row, vip)).sort(failedFirst);
     const found = backends
       .filter((row) => hasState || backendWord(row) === state)
-      .filter((row) => whole || backendWord(row) === wanted || [titleOf(row), row.node, reason(row)].some(matches));
+      .filter((row) => ofBackends.every((test) => backendWord(row) === test.word || test.isIn([titleOf(row), row.node, reason(row)])));
     this.matching = found.length > 0 || (whole && hasState); // an empty VIP has no row that could match
     this.rows = this.matching ? found : backends; // one that the user has opened stays when it stops matching
     setMark(this.mark, vipWord(vip));
@@ -222,7 +227,10 @@ class Line {
   setOpen(open) {
     if (open === this.isOpen && open === this.element.open) return;
     this.element.open = this.isOpen = open;
-    if (!open) this.chosenAt = 0;
+    if (!open) {
+      this.chosenAt = 0;
+      this.limit.reset();
+    }
     this.show();
   }
 
@@ -231,6 +239,14 @@ class Line {
     this.setOpen(open);
     this.staysOpen = open;
     this.chosenAt = open ? performance.now() : 0;
+  }
+
+  // The other VIPs that a link to this one could have meant.
+  tellNamesakes(name, others) {
+    const links = others.slice(0, NAMESAKES_MOST).flatMap(({ vip }) => [", ", h("a", { href: fragment("vip", vip) }, vip)]);
+    const rest = others.length > NAMESAKES_MOST ? `, and ${others.length - NAMESAKES_MOST} more` : "";
+    this.namesakes.replaceChildren(h("span", {}, `Also called ${name}: `, ...links.slice(1), rest));
+    this.namesakes.hidden = others.length === 0;
   }
 
   showAge() {
@@ -248,13 +264,10 @@ class Line {
     if (!this.body) {
       const [frame, body] = table(`Backends of ${this.vip.name || this.vip.vip}`, BACKEND);
       this.body = body;
-      this.inside.append(frame, this.more);
+      this.inside.append(frame, ...this.limit.buttons);
     }
     this.showAge();
-    const shown = worstFirst(this.rows, (row) => backendWord(row) === "in", this.most);
-    rows(this.body, BACKEND, shown, addressOf, this.cells);
-    this.more.hidden = shown.length === this.rows.length;
-    setText(this.more, `Show all ${plural(this.rows.length, "backend")}`);
+    rows(this.body, BACKEND, this.limit.choose(this.rows, backendRank), addressOf, this.cells);
   }
 
   // `service` is what the kernel counts, or undefined where it has none.
@@ -349,9 +362,9 @@ export class VIPs {
   }
 
   show({ isNewFilter = false } = {}) {
-    const wanted = folded(this.search.value.trim());
+    const tests = wordTests(this.search.value, STATE_WORDS);
     const state = this.state.value;
-    for (const vip of this.ordered) this.lineOf(vip).update(vip, wanted, state);
+    for (const vip of this.ordered) this.lineOf(vip).update(vip, tests, state);
     const stays = (line) => !isNewFilter && line.chosenAt && line.element.isConnected;
     const matching = this.ordered.map((vip) => this.lines.get(vip.vip)).filter((line) => line.matching || stays(line));
     if (isNewFilter) this.openFound(matching);
@@ -383,14 +396,16 @@ export class VIPs {
   // The line of a VIP, by what people call it or by its key; null when there is none, undefined before anything is known.
   line(name, bringOut) {
     if (!this.data) return undefined;
-    if (this.sought?.name !== name || this.sought.data !== this.data) this.sought = { name, data: this.data, vip: called(this.data.vips, name) };
-    const { vip } = this.sought; // every answer of the daemon leads here, and the search is slow among thousands
+    if (this.sought?.name !== name || this.sought.data !== this.data) this.sought = { name, data: this.data, vips: called(this.ordered, name) };
+    const [vip, ...others] = this.sought.vips; // every answer of the daemon leads here, and the search is slow among thousands
     if (!vip) return null;
     if (bringOut) {
+      this.lines.get(this.linked)?.tellNamesakes(name, []);
       this.linked = vip.vip;
       this.search.value = this.state.value = "";
       this.show({ isNewFilter: true });
       this.lines.get(vip.vip).choose(true);
+      this.lines.get(vip.vip).tellNamesakes(name, others);
     }
     return this.lines.get(vip.vip).element;
   }

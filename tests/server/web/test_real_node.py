@@ -8,13 +8,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from operator import itemgetter
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
 
 from tests.support.browser import Browser, browser
-from tests.support.page_node import PageNode, backends_of, page_node, title_of, vip_of
+from tests.support.page_node import TOKEN, PageNode, backends_of, free_place, page_node, title_of, vip_of
 from tests.support.tools import tool
 from tests.support.waiting import until
 
@@ -57,6 +58,21 @@ def many(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PageNode]:
     """Its first VIP is degraded, and its second is down."""
     with page_node(tmp_path_factory.mktemp("many"), 300) as node:
         node.set_healthy([backends_of(0)[0], *backends_of(1)], healthy=False)
+        yield node
+
+
+@pytest.fixture(scope="module")
+def mixed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PageNode]:
+    """``payments`` has a drained backend and a failed one. Of ``large``, the first 60 have weight 0, and the last fails."""
+    titles = ["payments", "downloads", "shop", "shop", "100% sure"]
+    vips = [{"listen": vip_of(at), "title": title, "backend": backends_of(at)} for at, title in enumerate(titles)]
+    backends = [{"address": "10.3.0.1", "port": 8000 + at, "weight": int(at >= 60)} for at in range(300)]
+    vips.append({"listen": vip_of(5), "title": "large", "backend": backends})
+    with page_node(tmp_path_factory.mktemp("mixed"), vips) as node:
+        drained, failed = backends_of(0)
+        node.drain(backend=drained)
+        node.set_healthy([failed, "10.3.0.1:8299"], healthy=False)
+        node.drain(node="web1", reason="new disk")
         yield node
 
 
@@ -182,7 +198,7 @@ def test_times_after_a_restart_and_a_new_token_over_tls(page: Browser, tmp_path:
         assert page.run("return location.protocol") == "https:"
         open_line(page, 0)
         cells = "[...line.querySelectorAll('[data-title=Since]')].map(c => [c.innerText, c.querySelector('time').dateTime])"
-        (exact, exact_at), (found, _) = page.run(f"return {cells}")
+        (found, _), (exact, exact_at) = page.run(f"return {cells}")
         assert (exact_at, "at least" in exact) == (drained_at, False)
         assert found.startswith("at least since ")
         assert " at least since " in page.text(".findings")
@@ -278,3 +294,104 @@ def test_ten_tabs_work_hidden_or_side_by_side(page: Browser, few: PageNode) -> N
         asked_at = page.run(f"return {ANSWERS}.map((entry) => entry.startTime)")
         assert [at for at in asked_at if hidden_at < at < shown_at] == []
         assert "Last known" not in page.text(".summary")
+
+
+def test_the_page_is_never_green_while_a_restarted_node_misses_a_member(page: Browser, tmp_path: Path) -> None:
+    first = free_place()
+    with (
+        page_node(tmp_path / "a", 1, name="a", bind=first) as a,
+        page_node(tmp_path / "b", 0, name="b", bind=free_place(), contacts=[first]),
+        page_node(tmp_path / "c", 0, name="c", bind=free_place(), contacts=[first]) as c,
+    ):
+        show(page, a, DESKTOP)
+        page.until("all are there", lambda: page.text(".summary") == "All is well: 1 VIP, 3 nodes")
+        c.kill()
+        page.until("c is missed", lambda: page.text(".summary").startswith("c down"))
+        page.run("""globalThis.green = [];
+            const summary = document.querySelector('.summary');
+            new MutationObserver(() => summary.matches('.is-good') && green.push(summary.innerText))
+                .observe(summary, {attributes: true})""")
+        a.stop()
+        a.start()
+        answers = []
+
+        def lists_c() -> bool:
+            answers.append(a.get("/v1/status"))
+            return bool(answers[-1]["members"]["down"])
+
+        until(lists_c, "c is listed again")
+        within(page, 8, "document.querySelector('#members .is-down') && document.querySelector('.findings .is-down')")
+        assert page.run("return green") == []
+        for status in answers:
+            assert status["state"] != "running"
+            assert status["summary"]["verdict"] != "good"
+            assert status["members"]["down"] or "c" in status["summary"]["text"].split()
+        events = page.run("return [...document.querySelectorAll('.events li .mark')].map(mark => mark.textContent)")
+        first_event = min(a.get("/v1/events?format=json&brief=true")["events"], key=itemgetter("time"))
+        assert first_event["text"] in events[: events.index("The daemon has restarted.")]
+
+        c.start()
+        page.until("c is back", lambda: page.text(".summary") == "All is well: 1 VIP, 3 nodes")
+
+
+def test_the_first_line_names_a_drain_beside_a_failure_and_keeps_its_times(page: Browser, mixed: PageNode) -> None:
+    show(page, mixed, DESKTOP)
+    cause = "(payments) is down: 1 backend fails its health check, and 1 is drained"
+    assert cause in page.text(".findings")
+    assert cause in page.text("#events")
+    has_times = page.run(
+        "return [...document.querySelectorAll('.summary li')].map(item => item.querySelector('time') !== null)"
+    )
+    assert has_times == 4 * [True]
+
+
+def test_a_large_vip_shows_its_failed_backend_first_and_can_be_shortened_again(page: Browser, mixed: PageNode) -> None:
+    def click(words: str) -> int:
+        script = """[...line.querySelectorAll('button')].find(b => !b.hidden && b.innerText === arguments[0]).click();
+            return line.querySelectorAll('tbody tr').length"""
+        return int(page.run(script, words))
+
+    show(page, mixed, PHONE)
+    open_line(page, 5)
+    assert page.run("return line.querySelector('tbody th').innerText") == "10.3.0.1:8299"
+    assert [click("Show 200 more of 300 backends"), click("Show all 300 backends"), click("Show fewer")] == [250, 300, 50]
+    assert is_on_screen(page, "line.querySelector('button')")
+
+
+def test_a_browser_is_told_that_its_token_is_wrong(page: Browser, mixed: PageNode) -> None:
+    address = mixed.url.partition("@")[2].replace("127.0.0.1", "localhost")  # where the browser has no token yet
+    for login in ("anna:wrong", f"{TOKEN}:"):
+        page.open(f"http://{login}@{address}")
+        assert page.text().startswith("The token is wrong")
+        assert "Enter any user name, and the token as the password." in page.text()
+    page.open(f"http://anna:{TOKEN}@{address}?login")
+    live(page)
+
+
+def test_links_forgive_spelling_and_name_what_else_they_could_mean(page: Browser, mixed: PageNode) -> None:
+    def follow(link: str, text: str) -> None:
+        page.run("location.hash = arguments[0]", link)
+        within(page, 2, f"document.querySelector('.target')?.innerText.includes('{text}')")
+
+    show(page, mixed, PHONE)
+    follow("#vip=shop", f"Also called shop: {vip_of(3)}")
+    follow("#vip=100% sure", vip_of(4))
+    follow("#node=WEB1", "web1")
+    page.run("location.hash = '#vip=gone'")
+    page.until("the notice", lambda: is_on_screen(page, "document.querySelector('[data-part=missing]')"))
+
+
+def test_filters_take_several_words_and_the_page_fits_a_small_phone(page: Browser, mixed: PageNode) -> None:
+    def find(text: str) -> list[str]:
+        page.run(PUT, "#vips input", text, "input")
+        return names(page)
+
+    show(page, mixed, (320, 640))
+    assert page.run("return document.documentElement.scrollWidth") == 320
+    assert find("payments down") == find("down") == [vip_of(0)]
+    assert find("downl") == [vip_of(1)]
+    assert find("large failed") == [vip_of(5)]
+    page.run(PUT, "#members input", "new disk", "input")
+    assert names(page, "#members") == ["web1"]
+    page.run("document.querySelector('header a[href=\"#members\"]').click()")
+    assert is_on_screen(page, "document.querySelector('#members h2')")
