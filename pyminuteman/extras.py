@@ -44,8 +44,10 @@ def needs_extra(extra: str) -> Iterator[None]:
 
 
 def check_extra(extra: str) -> None:
-    """Raise :class:`MissingExtra` unless all modules of this extra are installed. It imports none of them."""
+    """Raise :class:`MissingExtra` unless the modules that this extra needs are installed. It imports none of them."""
     for module in EXTRAS[extra]:
+        if extra == "daemon" and module in EXTRAS["grpc"]:
+            continue  # only a gRPC check needs it, and says so itself
         if find_spec(module) is None:
             raise _missing(module, extra)
 

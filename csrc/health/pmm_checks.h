@@ -33,6 +33,8 @@ enum { PMM_REPLY_MAX = 131072 };
 
 /* How much of the rest of a reply is read, for how long, and after which pause the connection is half closed. */
 enum { PMM_REST_MAX = 2097152, PMM_REST_MILLISECONDS = 500, PMM_REST_PAUSE_MILLISECONDS = 50 };
+/* A rest gets two pauses at first, and a millisecond more for so many bytes. */
+enum { PMM_REST_BYTES_PER_MILLISECOND = 1000 };
 
 /* The result that is no news, and how the check repeats after it. */
 struct pmm_routine {

@@ -16,8 +16,15 @@ struct pmm_rest {
 	int socket;
 	bool resets;
 	size_t size;
-	double deadline, look_at;
+	double began, look_at;
 };
+
+static bool is_over(const struct pmm_rest *rest, double now)
+{
+	double earned = (double)rest->size / PMM_REST_BYTES_PER_MILLISECOND / 1000;
+
+	return rest->size >= PMM_REST_MAX || now >= rest->began + fmin(TOTAL_SECONDS, 2 * PAUSE_SECONDS + earned);
+}
 
 /* Every pause is equally long, so the list stays in the order of `look_at`. */
 static void look_later(struct pmm_rests *rests, struct pmm_rest *rest, double now)
@@ -45,8 +52,7 @@ void pmm_rests_adopt(struct pmm_rests *rests, struct pmm_check *check, double no
 		free(rest);
 		return;
 	}
-	*rest = (struct pmm_rest){ .socket = check->socket, .resets = check->order.dialogue.resets };
-	rest->deadline = now + TOTAL_SECONDS;
+	*rest = (struct pmm_rest){ .socket = check->socket, .resets = check->order.dialogue.resets, .began = now };
 	pmm_link_init(&rest->link);
 	look_later(rests, rest, now);
 	rests->agenda->running++;
@@ -67,7 +73,7 @@ void pmm_rests_read(struct pmm_rests *rests, uint64_t event, double now)
 		pmm_reset_on_close(rest->socket);
 	if (count > 0)
 		rest->size += (size_t)count;
-	if (count <= 0 || rest->size >= PMM_REST_MAX || now >= rest->deadline)
+	if (count <= 0 || is_over(rest, now))
 		end(rests, rest);
 	else
 		look_later(rests, rest, now);
@@ -82,7 +88,7 @@ void pmm_rests_look(struct pmm_rests *rests, double now)
 {
 	struct pmm_rest *rest = (struct pmm_rest *)rests->all.next;
 
-	if (now >= rest->deadline) {
+	if (is_over(rest, now)) {
 		end(rests, rest);
 		return;
 	}

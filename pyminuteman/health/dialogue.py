@@ -12,6 +12,8 @@ REST_MAX_BYTES: Final = 2 << 20
 REST_SECONDS: Final = 0.5
 """These two limit :func:`read_the_rest`. An ordinary page fits, and an endless one has ended before the next check begins."""
 REST_PAUSE_SECONDS: Final = 0.05
+REST_BYTES_PER_SECOND: Final = 1_000_000
+"""A rest gets two pauses at first, and earns more time at this rate. A page that trickles would keep a server's worker busy."""
 
 
 class KnownTexts(NamedTuple):
@@ -65,9 +67,10 @@ async def read_the_rest(stream: trio.abc.Stream, sock: trio.socket.SocketType, *
 
     The result stands, so this raises nothing, and ends early if the check is cancelled or its time runs out.
     """
-    ends_at, size, is_waiting_for_us = trio.current_time() + REST_SECONDS, 0, closes_first
+    began, size, is_waiting_for_us = trio.current_time(), 0, closes_first
     with suppress(trio.BrokenResourceError, OSError):
         while size < REST_MAX_BYTES:
+            ends_at = began + min(REST_SECONDS, 2 * REST_PAUSE_SECONDS + size / REST_BYTES_PER_SECOND)
             seconds_left = min(ends_at, trio.current_effective_deadline()) - trio.current_time()
             if seconds_left <= 0:
                 return

@@ -6,6 +6,7 @@ Times are RFC 3339 in UTC; ids are 32 hexadecimal digits. Long lists are generat
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import nsmallest
+from itertools import islice
 from typing import Final, NamedTuple, cast
 
 from pyminuteman._util.strings import abbreviate
@@ -20,10 +21,12 @@ from pyminuteman.controller.status.snapshot import Observation, RunnerStatus, rf
 from pyminuteman.membership import MemberStatus, Record
 from pyminuteman.views.places import places_of
 from pyminuteman.views.problems import node_state, problems, source_state
+from pyminuteman.views.problems.wording import LISTED_MAX
 from pyminuteman.views.since import Since, member_since
 from pyminuteman.views.summary import summary_view
 from pyminuteman.vips.choosing.containers import container_names, containers_of, fixed_ports_of
 from pyminuteman.vips.resolution import BackendTarget
+from pyminuteman.vips.weights import weights_warning
 
 _MAX_NAMES: Final = 5
 _MAX_STANDBYS: Final = 10
@@ -103,6 +106,11 @@ def _held_back_elsewhere(observation: Observation, names: Names) -> schema.HeldB
 
 
 def _advice(observation: Observation) -> list[str]:
+    ignored = filter(None, (weights_warning(resolution.vip) for resolution in observation.desired.resolutions.values()))
+    return [*_advice_on_range(observation), *islice(ignored, LISTED_MAX)]
+
+
+def _advice_on_range(observation: Observation) -> list[str]:
     if not observation.has_implied_range:
         return []
     addresses = (address for record in observation.desired.names.values() for address in record.addresses)

@@ -56,8 +56,8 @@ def judge_order(weight: int, places: Sequence[Weighed]) -> Answer:
         f"the scheduler {first.scheduler} of {abbreviate(vips)} ignores all weights but 0, so the backend gets a full share "
         f'there. For the weight to count, set scheduler = "{_WITH_WEIGHTS[first.scheduler]}"'
     )
-    # Any weight brings a backend into use that has none.
-    brings_in = any(0 in {place.weight, place.override} for place in in_vain)
+    # Any weight brings a backend into use that has none, and a script may repeat that order.
+    brings_in = any(0 in {place.weight, place.override} or weight == place.override for place in in_vain)
     return Answer(text, is_refused=len(in_vain) == len(places) and not brings_in)
 
 

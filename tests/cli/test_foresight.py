@@ -210,6 +210,12 @@ def test_a_vip_of_two_sources_is_a_mistake(tmp_path):
     assert (done.exit_code, "belongs to source one" in done.stderr) == (78, True)
 
 
+def test_the_members_of_a_stopped_daemon_replace_the_contacts(tmp_path):
+    (tmp_path / "members.json").write_text(f'{{"members": [{{"id": "{"1" * 32}", "epoch": 1, "address": "10.0.0.6:61420"}}]}}')
+    settings = f'{CONTACT}\nnode.state_directory = "{tmp_path}"'
+    assert [judged(tmp_path, settings, f'{WEB}backend = "{host}"').exit_code for host in ("10.0.0.6", "10.0.0.7")] == [78, 0]
+
+
 def test_the_members_of_a_running_daemon_replace_the_contacts(tmp_path, request):
     running = Running(tmp_path / "api.sock")
     request.addfinalizer(running.end)

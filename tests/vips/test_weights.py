@@ -36,6 +36,7 @@ def test_only_weights_that_differ_in_vain_get_a_warning(settings, other, remedy)
         (1, [("rr", 0, None)], "done"),
         (3, [("rr", 3, 19)], "done"),
         (0, [("rr", 1, None)], "done"),
+        (19, [("rr", 1, 19)], "warned"),
         (19, [], "done"),
     ],
 )

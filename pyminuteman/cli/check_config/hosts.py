@@ -8,6 +8,7 @@ from pyminuteman.addresses import WILDCARDS, Endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.config.settings import Configuration
+from pyminuteman.membership.driver.state_directory import peek_members
 
 _ANSWER_SECONDS: Final = 3.0
 
@@ -18,8 +19,9 @@ def addresses_of_nodes(config: Configuration) -> frozenset[str]:
     contacts = [contact.address for contact in config.cluster.contacts if isinstance(contact, Endpoint)]
     found = {node.bind.address, _advertised(config, contacts), *node.addresses}
     members = _members(config)
-    found.update(*members)
-    if len(members) < 2:  # noqa: PLR2004 - this node and another one
+    others = members[1:] if members else _saved_members(config)
+    found.update(*members, *others)
+    if not others:
         found.update(set(contacts) - set(config.host.floating))
     return frozenset(found.difference(WILDCARDS))
 
@@ -33,8 +35,12 @@ def _advertised(config: Configuration, contacts: list[str]) -> str:
     return next((source for source in sources if ":" in address or ":" not in source), address)
 
 
+def _saved_members(config: Configuration) -> list[list[str]]:
+    return [[member.record.endpoint.address] for member in peek_members(config.node.state_directory) if member.lost_at is None]
+
+
 def _members(config: Configuration) -> list[list[str]]:
-    """The addresses of each member; none if no daemon tells them to this user."""
+    """The addresses of each member, this node first; none if no daemon tells them to this user."""
     if config.api.socket is not None:
         with suppress(DaemonError), DaemonClient(config.api.socket, timeout_seconds=_ANSWER_SECONDS) as client:
             return [[Endpoint.parse(member.endpoint).address, *member.addresses] for member in client.members()]

@@ -159,6 +159,14 @@ class StateDirectory:
         self._failing = False
 
 
+def peek_members(directory: Path) -> tuple[SavedMember, ...]:
+    """The saved members, for another process than the node. It changes nothing, and gives none if they cannot be read."""
+    try:
+        return _members(json.loads(read_state(directory / "members.json", _FILE_MAX_BYTES)))
+    except OSError, ValueError, TypeError, KeyError, RecursionError:
+        return ()
+
+
 def _lock_of(directory: Path) -> int:
     """Make the directory, and open its lock. If the disk refuses, the lock is in the spare directory until a reboot."""
     try:

@@ -97,7 +97,7 @@ function refreshAll() {
 
 function refreshStatus() {
   const { data, took, running, startedAt } = feeds.all.status;
-  const pause = data?.summary.verdict === "unknown" ? 0 : Math.min(STATUS_SHARE * took, STATUS_MOST_MS);
+  const pause = data?.problems.some(({ kind }) => kind === "starting") ? 0 : Math.min(STATUS_SHARE * took, STATUS_MOST_MS);
   if (!running && performance.now() - startedAt >= pause) feeds.refresh("status");
 }
 

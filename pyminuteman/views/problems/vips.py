@@ -24,7 +24,6 @@ from pyminuteman.vips.shown import with_title
 from pyminuteman.vips.table.failures import count_working, explained
 from pyminuteman.vips.table.slow_start import kernel_scheduler
 from pyminuteman.vips.table.state_times import VIPTimes
-from pyminuteman.vips.weights import weights_warning
 
 _REMEDIES: Final = {
     RefusalReason.NO_RULE: "Add a [[policy.rule]] for that source",
@@ -151,7 +150,6 @@ def of_claims(observation: Observation) -> Found:
         yield "unaddressed", f"{name} has no address: {why}. See names.ipv4_range and names.ipv6_range"
     yield from _missing_tags(observation)
     yield from _without_ops(observation)
-    yield from _ignored_weights(observation)
     yield from _of_ports(observation)
     yield from _bouncing(observation)
     yield from _publishing(observation)
@@ -219,13 +217,6 @@ def _without_ops(observation: Observation) -> Found:
     for text in texts[:LISTED_MAX]:
         yield "ops", text
     yield from rest("ops", len(texts), "VIPs are served without their flag ops")
-
-
-def _ignored_weights(observation: Observation) -> Found:
-    texts = [text for resolution in observation.desired.resolutions.values() if (text := weights_warning(resolution.vip))]
-    for text in texts[:LISTED_MAX]:
-        yield "weights", text
-    yield from rest("weights", len(texts), "VIPs have weights that their schedulers ignore")
 
 
 def _of_ports(observation: Observation) -> Found:

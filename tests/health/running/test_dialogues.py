@@ -14,7 +14,7 @@ import trio
 
 from pyminuteman.health._native import lib
 from pyminuteman.health.checks import CheckFailed, HTTPCheck
-from pyminuteman.health.dialogue import REPLY_MAX_BYTES, REST_MAX_BYTES, REST_PAUSE_SECONDS, REST_SECONDS
+from pyminuteman.health.dialogue import REPLY_MAX_BYTES, REST_BYTES_PER_SECOND, REST_MAX_BYTES, REST_PAUSE_SECONDS, REST_SECONDS
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.kinds.exchanges import StreamCheck
 from pyminuteman.health.monitor import Monitor, Target, open_monitor
@@ -81,6 +81,7 @@ async def settled(monitor, targets) -> None:
 def test_trio_and_c_read_the_same_part_of_a_reply() -> None:
     assert lib.PMM_REPLY_MAX == REPLY_MAX_BYTES
     assert lib.PMM_REST_MAX == REST_MAX_BYTES
+    assert lib.PMM_REST_BYTES_PER_MILLISECOND * 1000 == REST_BYTES_PER_SECOND
     assert (lib.PMM_REST_MILLISECONDS / 1000, lib.PMM_REST_PAUSE_MILLISECONDS / 1000) == (REST_SECONDS, REST_PAUSE_SECONDS)
 
 
@@ -201,8 +202,8 @@ async def test_a_message_that_needs_many_writes_arrives_whole() -> None:
 
 @pytest.mark.trio
 @pytest.mark.parametrize("status", [OK, BUSY[:-2]], ids=["200", "503"])
-async def test_a_server_that_writes_a_large_page_in_pieces_is_never_reset(status) -> None:
-    server = Server(status + b"\r\nace", *[b"x" * 50_000] * 4)
+async def test_a_server_that_writes_a_large_page_is_never_reset(status) -> None:
+    server = Server(status + b"\r\nace" + b"x" * 400_000, STAYS)  # closing with bytes unread would reset it
     async with serving(server.serve) as place, open_monitor() as monitor:
         checks = [KINDS[kind](*place) for kind in ("http", "http-expect")]
         await settled(monitor, {check: Target(check, OFTEN) for check in checks})
