@@ -71,8 +71,15 @@ def read_backends(
     return tuple(backends), tuple(named)
 
 
+def read_backend(row: Mapping[str, object], key: VIPKey) -> Backend:
+    """One backend, which may then take the place of its row in a document. Raises Invalid."""
+    return _read(row, key, (), takes_names=False)[1]
+
+
 def _read(item: object, key: VIPKey, place: Place, *, takes_names: bool) -> tuple[str, Backend]:
     """The host name, if it has one, and the backend."""
+    if isinstance(item, Backend):
+        return "", item
     if isinstance(item, str) and (usual := _USUAL.fullmatch(item)):
         try:
             return "", Backend(usual[1], int(usual[2]))

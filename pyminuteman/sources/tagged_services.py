@@ -15,14 +15,15 @@ An invalid tag changes nothing: known VIPs keep their settings, even if no tag n
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 from types import MappingProxyType
-from typing import Final
 
 from pyminuteman._util.urls import quotable
-from pyminuteman._util.verdict import Verdict
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
-from pyminuteman.sources.document import parse_vip, parse_vip_with, plain_without_backends
+from pyminuteman.sources.document import parse_vip, plain_without_backends
+from pyminuteman.sources.instances import BACKUP, Instance, Offer, Rows
+from pyminuteman.sources.results import Results
 from pyminuteman.sources.tags import (
     FRAMEWORK,
     SETTINGS,
@@ -38,33 +39,7 @@ from pyminuteman.sources.tags import (
     wrong_settings,
 )
 from pyminuteman.vips.health_check import without_secrets
-from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey
-
-
-@dataclass(frozen=True, slots=True, order=True)
-class Instance:
-    """An instance of a service that could take connections.
-
-    Attributes:
-        where: Service, id and node; used in problems and for sorting.
-        address: An IP address or a host name.
-        weight: 0 if it must get no new connections.
-        agent: Its node's IP address; empty if the node has none.
-        tags: Its ``minuteman.`` tags, without the prefix.
-        is_halted: Whether it becomes a halted backend.
-        local: Its own endpoint behind its host's port mapping, if any.
-        needs_docker_proxy: That of its backend.
-    """
-
-    where: str
-    address: str
-    port: int
-    weight: int
-    agent: str
-    tags: frozenset[str]
-    is_halted: bool = False
-    local: str = ""
-    needs_docker_proxy: bool = False
+from pyminuteman.vips.model import VIP, InvalidVIPError, VIPKey
 
 
 def assemble(
@@ -78,6 +53,7 @@ def assemble(
     failing: Mapping[str, Sequence[frozenset[str]]] = MappingProxyType({}),
     framework_of: Callable[[str], str] = lambda _service: FRAMEWORK,
     seniority: Mapping[str, int] = MappingProxyType({}),
+    results: Results | None = None,
 ) -> SourceState:
     """Build the complete state.
 
@@ -91,23 +67,26 @@ def assemble(
         failing: The tags of each instance that fails, as far as they are known. They still count for its VIP's settings.
         framework_of: Gives the framework of a service's named VIPs.
         seniority: The services with lower numbers have the first claim on a VIP that none had before.
+        results: What the previous state was built of. The caller begins its rounds.
     """
-    claims = _Claims(with_agents=with_agents, hidden=hidden)
+    results = results or Results()
+    claims = _Claims(results, with_agents=with_agents, hidden=hidden)
     for service in sorted(mapped):
-        claims.add(service, mapped[service], instances.get(service, ()), "")
+        claims.add(service, None, mapped[service], tuple(instances.get(service, ())))
     before: dict[str, list[VIP]] = {}
     for vip in last.vips if last else ():
         before.setdefault(vip.principal, []).append(vip)
     tagged: dict[str, _ServiceTags] = {}
     for service in sorted(catalog.keys() - mapped.keys(), key=lambda service: (seniority.get(service, 0), service)):
         with claims.alone(service):
-            tagged[service] = _ServiceTags(
+            tagged[service] = results.of(
                 service,
-                own_tags(catalog[service]),
-                instances.get(service, ()),
-                failing=failing.get(service, ()),
-                before=before.get(service, ()),
-                framework=framework_of(service),
+                _ServiceTags,
+                (service, framework_of(service)),
+                frozenset(catalog[service]),
+                tuple(instances.get(service, ())),
+                tuple(failing.get(service, ())),
+                before.get(service, ()),
             )
             tagged[service].reserve(claims)
     for service, tags in tagged.items():
@@ -117,14 +96,20 @@ def assemble(
     return replace(state, rivals=tuple(claims.rivals), holder_wins=True, seniority=seniority)
 
 
-_BACKUP: Final = "backup"
-"""The one tag that describes an instance, and not its VIP."""
+@dataclass(slots=True)
+class _Wishes:
+    """What one service's tags ask for, whatever other services do."""
+
+    vips: list[tuple[VIPKey, Mapping[str, object], Sequence[Instance]]] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    unknown: set[VIPKey | None] = field(default_factory=set)
 
 
 class _Claims:
     """Assigns each VIP to the service that had it before, or else to the first that claims it. The others are its rivals."""
 
-    def __init__(self, *, with_agents: bool, hidden: Collection[str]) -> None:
+    def __init__(self, results: Results, *, with_agents: bool, hidden: Collection[str]) -> None:
+        self._results = results
         self._with_agents = with_agents
         self._hidden = hidden
         self._owners: dict[VIPKey, str] = {}
@@ -133,39 +118,40 @@ class _Claims:
         self.problems: list[SourceProblem] = []
         self.unknown: set[VIPKey | None] = set()
 
-    def add(self, service: str, document: Mapping[str, object], backends: Sequence[Instance], principal: str) -> None:
+    def add(self, service: str, tagged: VIPKey | None, document: Mapping[str, object], backends: Sequence[Instance]) -> None:
+        """``tagged`` is the key in the service's tag, and None if the operator has mapped the service."""
+        principal = "" if tagged is None else service
+        rows = self._results.of((service, tagged), Rows, self._with_agents)
+        offer = self._results.of((service, tagged), Offer, document, backends, principal, rows)
         try:
-            key = parse_vip(document, "").key
+            key = offer.key
         except SourceError as error:
             self.problem(service, str(error))
             self.unknown.add(None)
             return
         if self._owners.get(key, service) != service:
-            self._add_rival(service, key, document, backends, principal)
+            self._add_rival(service, key, offer)
             return
         if service in self._hidden and not backends:
             self.unknown.add(key)  # it may have hidden backends
             return
         try:
-            vip = replace(_with_backends(document, backends, self.problems, with_agents=self._with_agents), principal=principal)
+            vip, problems = offer.built
         except (SourceError, InvalidVIPError) as error:
             self.problem(service, str(error))
             self.unknown.add(key)
             return
+        self.problems += problems
         self._owners[key], self.vips[key] = service, vip
 
-    def _add_rival(
-        self, service: str, key: VIPKey, document: Mapping[str, object], backends: Sequence[Instance], principal: str
-    ) -> None:
+    def _add_rival(self, service: str, key: VIPKey, offer: Offer) -> None:
         reason = f"{key} already belongs to service {self._owners[key]}"
         if key in self.vips and not self.vips[key].principal:  # the operator has mapped it, so no tag may ever take it
             self.problem(service, reason)
             return
         self.problem(service, f"{reason}, unless the policy refuses that one, or this one has had it all along")
         with suppress(SourceError, InvalidVIPError):  # reported once the service has the VIP
-            self.rivals.append(
-                replace(_with_backends(document, backends, [], with_agents=self._with_agents), principal=principal)
-            )
+            self.rivals.append(offer.built[0])
 
     def reserve(self, key: VIPKey, service: str) -> None:
         self._owners.setdefault(key, service)
@@ -186,32 +172,32 @@ class _Claims:
 
 
 class _ServiceTags:
+    """Reads the tags of one service. ``names`` are its own, and that of its framework."""
+
     def __init__(
         self,
-        service: str,
+        names: tuple[str, str],
         tags: Iterable[str],
         instances: Sequence[Instance],
-        *,
         failing: Sequence[frozenset[str]],
         before: Iterable[VIP],
-        framework: str,
     ) -> None:
-        self._service = service
-        self._framework = framework
-        self._tags = sorted(tags)
+        self._service, self._framework = names
+        self._tags = sorted(own_tags(tags))
         self._instances = instances
         self._failing = failing
-        self._unlisted = sorted(set(self._tags).difference(*failing, *(instance.tags for instance in instances)))
+        listed = {instance.tags for instance in instances}
+        self._unlisted = sorted(set(self._tags).difference(*failing, *listed))
         """The tags of instances of which nothing is known, because a query leaves them out or they have just gone."""
         self._before = {vip.key: vip for vip in before}
         self._named: dict[VIPKey, set[str]] = {}
         self._unreadable: dict[str, str] = {}
-        claiming = list(filter(is_claim, {*self._tags, *(tag for instance in instances for tag in instance.tags)}))
+        claiming = list(filter(is_claim, set(self._tags).union(*listed)))
         if len(claiming) > VIPS_MAX:
             raise SourceError(f"its tags describe more than {VIPS_MAX} VIPs, so all are ignored")
         for tag in claiming:
             try:
-                self._named.setdefault(claimed_key(tag, framework), set()).add(tag)
+                self._named.setdefault(claimed_key(tag, self._framework), set()).add(tag)
             except SourceError as error:
                 self._unreadable[tag] = str(error)
 
@@ -222,22 +208,31 @@ class _ServiceTags:
 
     def claim(self, claims: _Claims) -> None:
         """Claim the tagged VIPs, and the previous ones that an invalid tag may refer to."""
-        self._report_unknown_tags(claims)
+        for key, document, backends in self._wishes.vips:
+            claims.add(self._service, key, document, backends)
+        for reason in self._wishes.problems:
+            claims.problem(self._service, reason)
+        claims.unknown |= self._wishes.unknown
+
+    @cached_property
+    def _wishes(self) -> _Wishes:
+        wishes = _Wishes(problems=list(self._unknown_tags()))
         named = [key for key, tags in self._named.items() if not tags.isdisjoint(self._tags)]
         for key in sorted(named, key=lambda key: key.sort_key):
-            document = self._document(key, self._settings(key, claims), claims)
+            backends = self._backends(key)
+            document = self._document(key, self._settings(key, backends, wishes), wishes)
             if document is not None:
-                claims.add(self._service, document, self._backends(key), self._service)
+                wishes.vips.append((key, document, backends))
         unreadable = sorted(self._unreadable.keys() & set(self._tags))
         lost = [vip for key, vip in self._before.items() if key not in named] if unreadable else []
-        for vip in lost:
-            claims.add(self._service, plain_without_backends(vip), self._backends(vip.key), self._service)
+        wishes.vips += [(vip.key, plain_without_backends(vip), self._backends(vip.key)) for vip in lost]
         for tag in unreadable:
             outcome = f"{', '.join(str(vip.key) for vip in lost)} stays" if lost else "no VIP that it may refer to is removed"
-            claims.problem(self._service, f"tag {_shown(tag)}: {self._unreadable[tag]}; until it is fixed, {outcome}")
-            claims.unknown |= set() if lost else {None}
+            wishes.problems.append(f"tag {_shown(tag)}: {self._unreadable[tag]}; until it is fixed, {outcome}")
+            wishes.unknown |= set() if lost else {None}
+        return wishes
 
-    def _document(self, key: VIPKey, settings: Mapping[str, str], claims: _Claims) -> Mapping[str, object] | None:
+    def _document(self, key: VIPKey, settings: Mapping[str, str], wishes: _Wishes) -> Mapping[str, object] | None:
         """Build the VIP's document. If a setting is invalid, use the previous settings, or return None without any."""
         document = vip_document(min(self._named[key]).partition("=")[2], self._framework)
         wrong = wrong_settings(document, settings)
@@ -246,42 +241,39 @@ class _ServiceTags:
         before = self._before.get(key)
         outcome = f"the settings of {key} stay as they were" if before else f"{key} is left unchanged"
         for name, reason in wrong.items():
-            claims.problem(
-                self._service,
-                f"tag {_shown(f'{name}={shown_value(name, settings[name])}')}: {reason}; until it is fixed, {outcome}",
-            )
+            tag = _shown(f"{name}={shown_value(name, settings[name])}")
+            wishes.problems.append(f"tag {tag}: {reason}; until it is fixed, {outcome}")
         if before is None:
-            claims.unknown.add(key)
+            wishes.unknown.add(key)
             return None
         return plain_without_backends(before)
 
     def _backends(self, key: VIPKey) -> list[Instance]:
         """Instances with the VIP's tag. One with an invalid tag stays in its VIP, or joins a VIP that no instance names."""
+        tags = self._named.get(key, ())
+        naming = [instance for instance in self._instances if not instance.tags.isdisjoint(tags)]
+        if not self._unreadable or not self._before:
+            return naming
         before = {(backend.address, backend.port) for backend in self._before[key].backends} if key in self._before else set()
-        naming = {instance for instance in self._instances if not instance.tags.isdisjoint(self._named.get(key, ()))}
-        doubtful = (
-            {instance for instance in self._instances if not instance.tags.isdisjoint(self._unreadable)}
-            if self._before
-            else set()
-        )
-        staying = {instance for instance in doubtful if not naming or (instance.address, instance.port) in before}
-        return [instance for instance in self._instances if instance in naming or instance in staying]
+        doubtful = (instance for instance in self._instances if not instance.tags.isdisjoint(self._unreadable))
+        chosen = {instance for instance in doubtful if not naming or (instance.address, instance.port) in before}.union(naming)
+        return [instance for instance in self._instances if instance in chosen]
 
-    def _report_unknown_tags(self, claims: _Claims) -> None:
+    def _unknown_tags(self) -> Iterator[str]:
         for tag in self._tags:
             name, _, value = tag.partition("=")
-            if name in SETTINGS or name == _BACKUP or is_claim(tag):
+            if name in SETTINGS or name == BACKUP or is_claim(tag):
                 continue
-            known = ", ".join(sorted({*SETTINGS, _BACKUP, "vip"}))
+            known = ", ".join(sorted({*SETTINGS, BACKUP, "vip"}))
             shown = without_secrets(tag)
             if value and name.isidentifier():
                 shown = f"{name}={without_secrets(value)}"
-            claims.problem(self._service, f"unknown tag {TAG_PREFIX + shown!r:.60}; valid tags are {known}")
+            yield f"unknown tag {TAG_PREFIX + shown!r:.60}; valid tags are {known}"
 
-    def _settings(self, key: VIPKey, claims: _Claims) -> dict[str, str]:
+    def _settings(self, key: VIPKey, backends: Sequence[Instance], wishes: _Wishes) -> dict[str, str]:
         """Read a VIP's settings from the tags of its instances. If they disagree, the first wins."""
         candidates: dict[str, dict[str, None]] = {}
-        own = [instance.tags for instance in self._backends(key)]
+        own = [instance.tags for instance in backends]
         own += [tags for tags in self._failing if not tags.isdisjoint(self._named[key])]
         for tags in dict.fromkeys(own):
             for name, value in _settings_in(sorted(tags)):
@@ -291,9 +283,7 @@ class _ServiceTags:
             settings[name] = chosen
             if others:
                 shown = ", ".join(shown_value(name, value) for value in sorted(others))
-                claims.problem(
-                    self._service, f"its instances disagree on {name}: using {shown_value(name, chosen)}, not {shown}"
-                )
+                wishes.problems.append(f"its instances disagree on {name}: using {shown_value(name, chosen)}, not {shown}")
         # Nothing says which VIP an unlisted tag is for. If there is only one, it still must not get a canary's.
         takes_all = len(self._named) == 1 and (not own or key not in self._before)
         for name, value in _settings_in(self._unlisted):
@@ -321,39 +311,3 @@ def _settings_in(tags: Iterable[str]) -> Iterator[tuple[str, str]]:
 def _shown(tag: str) -> str:
     name, equals, value = tag.partition("=")
     return f"{TAG_PREFIX}{quotable(name)}{equals}{value if name == 'check' else quotable(value)}"[:60]
-
-
-def _with_backends(
-    document: Mapping[str, object], backends: Sequence[Instance], problems: list[SourceProblem], *, with_agents: bool
-) -> VIP:
-    rows: list[tuple[str, Mapping[str, object]]] = []
-    taken: set[tuple[str, int]] = set()
-    marked: dict[BackendKey, Instance] = {}  # the instances that say more than a row can
-    # If an endpoint is registered twice, prefer the healthy entry: a stale entry's check fails forever.
-    for instance in sorted(backends, key=lambda instance: Verdict.of(instance.weight > 0) is not Verdict.GOOD):
-        if (instance.address, instance.port) in taken:
-            problems.append(
-                SourceProblem(instance.where, f"{instance.address}:{instance.port} already belongs to another instance")
-            )
-            continue
-        taken.add((instance.address, instance.port))
-        if instance.is_halted or instance.needs_docker_proxy:
-            with suppress(InvalidVIPError):  # its row is reported
-                marked[Backend(instance.address, instance.port).key] = instance
-        row: dict[str, object] = {"address": instance.address, "port": instance.port, "weight": instance.weight}
-        if instance.local:
-            row["local"] = instance.local
-        row |= {
-            name: value or True for name, _, value in (tag.partition("=") for tag in sorted(instance.tags)) if name == _BACKUP
-        }
-        rows.append((instance.where, {**row, "agent": instance.agent} if with_agents and instance.agent else row))
-    vip = parse_vip_with(document, rows, problems)
-    if not marked:
-        return vip
-    return vip.with_backends(_with_marks(backend, marked.get(backend.key)) for backend in vip.backends)
-
-
-def _with_marks(backend: Backend, instance: Instance | None) -> Backend:
-    if instance is None:
-        return backend
-    return replace(backend, is_halted=instance.is_halted, needs_docker_proxy=instance.needs_docker_proxy)

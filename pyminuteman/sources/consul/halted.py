@@ -22,7 +22,7 @@ class HaltedInstances:
 
     def __init__(self) -> None:
         self._since: dict[str, float] = {}
-        self._working: set[str] = set()
+        self._services: Mapping[str, VisibleInstances] = {}
         self._lost: set[str] = set()
         """The halted instances that have worked until lately."""
         self._first_reading_at = inf
@@ -31,15 +31,18 @@ class HaltedInstances:
     def prune(self, services: Mapping[str, VisibleInstances], last: Iterable[VIP], now: float) -> dict[str, VisibleInstances]:
         self._follow(services, now)
         # A single instance may be a demoted primary, whose clients must leave soon.
-        is_large = len(self._lost) > max(1, len(self._working))
+        is_large = len(self._lost) > max(1, sum(len(service.working) for service in services.values()))
         hurried = {vip.principal for vip in last if 0 < vip.settings.drain_seconds < _LONG_SECONDS}  # 0 means unset
         self.due = inf
         pruned: dict[str, VisibleInstances] = {}
         for name, service in services.items():
+            if not service.halted:
+                pruned[name] = service
+                continue
             # The halted ones come last, because the first instance decides a setting on which they disagree.
             listed = [instance for instance in service.instances if not instance.is_halted]
-            for instance in service.instances:
-                if instance.is_halted and (end := self._end(instance.where, is_large and name not in hurried)) > now:
+            for instance in service.halted:
+                if (end := self._end(instance.where, is_large and name not in hurried)) > now:
                     listed.append(instance)
                     self.due = min(self.due, end)
             pruned[name] = replace(service, instances=tuple(listed))
@@ -48,15 +51,14 @@ class HaltedInstances:
     def _follow(self, services: Mapping[str, VisibleInstances], now: float) -> None:
         self._first_reading_at = min(self._first_reading_at, now)
         since: dict[str, float] = {}
-        working: set[str] = set()
-        for service in services.values():
-            for instance in service.instances:
-                if instance.is_halted:
-                    since[instance.where] = self._since.get(instance.where, now)
-                else:
-                    working.add(instance.where)
-        self._lost = {where for where in since.keys() & (self._lost | self._working) if now < since[where] + _LONG_SECONDS}
-        self._since, self._working = since, working
+        lost = set(self._lost)
+        for name, service in services.items():
+            halted = {instance.where: self._since.get(instance.where, now) for instance in service.halted}
+            since |= halted
+            if name in self._services:
+                lost |= self._services[name].working.intersection(halted)
+        self._lost = {where for where in since.keys() & lost if now < since[where] + _LONG_SECONDS}
+        self._since, self._services = since, dict(services)
 
     def _end(self, where: str, may_wait: bool) -> float:
         since = self._since[where]

@@ -43,6 +43,7 @@ from pyminuteman.sources.consul.queries import Queries, Query
 from pyminuteman.sources.host_names.address_cache import HostAddresses
 from pyminuteman.sources.host_names.this_host import ThisHost
 from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.results import Results
 from pyminuteman.sources.tagged_services import assemble
 from pyminuteman.sources.tags import is_claimed
 
@@ -149,6 +150,7 @@ class _Run:
     ) -> None:
         self._lists_halted = lists_halted
         self._halted = HaltedInstances()
+        self._results = Results()
         self._options = options
         self._documents = options.documents()
         self._status = status
@@ -222,7 +224,7 @@ class _Run:
             failing = read_failing(answer, worst)
             failing_tags = [instance.tags for instance in instances if instance.where in failing]
             halted = read_halted(answer) if self._lists_halted else frozenset()
-            instances = [replace(instance, is_halted=True) if instance.where in halted else instance for instance in instances]
+            instances = [instance._replace(is_halted=True) if instance.where in halted else instance for instance in instances]
             instances = [instance for instance in instances if instance.is_halted or instance.where not in failing]
             problems = [instance for instance in problems if instance.where not in failing]
             before = self._memory.seen.get(name, VisibleInstances())
@@ -310,8 +312,9 @@ class _Run:
         return self._halted.prune(self._memory.seen, self._memory.last.vips, trio.current_time())
 
     def _state(self, addresses: dict[str, str]) -> SourceState:
+        self._results.next_round()
         seen = {
-            name: seen.at({host: addresses.get(host) for host in seen.names})
+            name: self._results.of(name, VisibleInstances.at, seen, {host: addresses.get(host) for host in seen.names})
             for name, seen in self._listed().items()
             if name in self._read
         }
@@ -323,6 +326,7 @@ class _Run:
             last=self._memory.last,
             failing={name: service.failing_tags for name, service in seen.items()},
             hidden={name for name, service in seen.items() if not service.is_whole},
+            results=self._results,
         )
         problems = [*state.problems, *(problem for service in seen.values() for problem in service.problems)]
         reason = f"only {SERVICES_MAX} services are watched: first those in the option services, then others in name order"

@@ -7,7 +7,8 @@
 4. Podman's driver registers an empty address for a container that has none. Such an instance is reached at its host's port too.
 """
 
-from collections.abc import Collection, Container, Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -40,7 +41,10 @@ class Allocations:
 
     def __init__(self) -> None:
         self.known: dict[str, Allocation] = {}
+        self.starting: set[str] = set()
+        """Those that wait for their address."""
         self.changes = 0
+        self._on_nodes: defaultdict[str, set[str]] = defaultdict(set)
         self._takers: dict[str, Report] = {}
         """The allocations of any job that have reported an address which a known one on their host has too."""
 
@@ -49,8 +53,7 @@ class Allocations:
         for name, allocation in allocations.items():
             if name in self.known and not allocation.report.version:
                 continue  # Nomad has forgotten it
-            before, self.known[name] = self.known.get(name), allocation
-            self.changes += before is None or _without_version(before) != _without_version(allocation)
+            self._put(name, allocation)
         self._note_takers({name: allocation.report for name, allocation in allocations.items()})
 
     def hear(self, reports: Mapping[str, Report]) -> None:
@@ -58,91 +61,112 @@ class Allocations:
         for name, report in reports.items():
             before = self.known.get(name)
             if before is not None and report.version > before.report.version:
-                self.known[name] = before._replace(report=report)
-                self.changes += _without_version(before) != _without_version(self.known[name])
+                self._put(name, before._replace(report=report))
         self._note_takers(reports)
 
+    def _put(self, name: str, allocation: Allocation) -> None:
+        before = self._pop(name) if name in self.known else None
+        self.changes += before is None or _without_version(before) != _without_version(allocation)
+        self.known[name] = allocation
+        self._on_nodes[allocation.report.node].add(name)
+        if is_starting(allocation):
+            self.starting.add(name)
+
+    def _pop(self, name: str) -> Allocation:
+        allocation = self.known.pop(name)
+        self.starting.discard(name)
+        self._on_nodes[allocation.report.node].remove(name)
+        if not self._on_nodes[allocation.report.node]:
+            del self._on_nodes[allocation.report.node]
+        return allocation
+
     def _note_takers(self, reports: Mapping[str, Report]) -> None:
+        live = {name: report for name, report in {**self._takers, **reports}.items() if report.is_live}
+        nodes = {report.node for report in live.values() if report.addresses}
         oldest: dict[tuple[str, str], int] = {}
-        for report in (allocation.report for allocation in self.known.values()):
+        for report in (self.known[name].report for node in nodes for name in self._on_nodes.get(node, ())):
             for address in report.addresses:
                 oldest[report.node, address] = min(_rank(report), oldest.get((report.node, address), report.version))
         takers = {
             name: report
-            for name, report in {**self._takers, **reports}.items()
-            if report.is_live
+            for name, report in live.items()
             if any(report.version > oldest.get((report.node, address), report.version) for address in report.addresses)
         }
         self.changes += takers != self._takers
         self._takers = takers
 
-    def keep_only(self, names: Container[str]) -> None:
-        self.known = {name: allocation for name, allocation in self.known.items() if name in names}
+    def keep_only(self, names: set[str]) -> None:
+        for name in self.known.keys() - names:
+            self._pop(name)
 
-    def is_starting(self, name: str) -> bool:
-        """Whether it waits for its address, without which its own host could not reach it."""
-        allocation = self.known.get(name)
-        if allocation is None or not allocation.network:
-            return False
-        return allocation.report.status == "pending" and not allocation.report.addresses
+    def takers_on(self, nodes: Container[str]) -> list[Report]:
+        return [taker for taker in self._takers.values() if taker.node in nodes]
 
     def versions(self) -> dict[str, int]:
         """Those of the allocations whose addresses may change while their registrations stay."""
         return {name: known.report.version for name, known in self.known.items() if known.network or known.inner}
 
-    def ambiguous(self, rows: Iterable[Registration]) -> set[str]:
-        """The addresses that the allocations of these instances have on more than one host."""
-        nodes: dict[str, set[str]] = {}
-        for row in rows:
-            allocation = self.known.get(row.allocation)
-            if allocation is None or not allocation.report.is_live:
-                continue
-            for address in *allocation.report.addresses, *([row.address] if _is_inside(row, allocation) else ()):
-                nodes.setdefault(address, set()).add(allocation.report.node)
-        return {address for address, found in nodes.items() if len(found) > 1}
 
-    def locate(self, row: Registration, ambiguous: Container[str]) -> Endpoint | str:
-        """Where an instance is reached, or else why it is refused."""
-        allocation = self.known.get(row.allocation)
-        if not row.port and not row.label():
-            return _NO_PORT
-        if allocation is None or not allocation.report.version:
-            return _NOT_KNOWN.format(address=row.address) if _is_on_a_bridge(row.address) else Endpoint(row.address, row.port)
-        if not _is_inside(row, allocation):
-            port = next((port for port in allocation.ports if port.number == row.port), None)
-            return Endpoint(row.address, row.port) if port is None else self._mapped(row, row.address, port)
-        return self._locate_inside(row, allocation, ambiguous)
+def addresses_of(row: Registration, allocation: Allocation | None) -> Iterable[tuple[str, str]]:
+    """The addresses that an instance's allocation has, each with its host."""
+    if allocation is None or not allocation.report.is_live:
+        return ()
+    own = [row.address] if is_inside(row, allocation) else []
+    return [(address, allocation.report.node) for address in (*allocation.report.addresses, *own)]
 
-    def _locate_inside(self, row: Registration, allocation: Allocation, ambiguous: Container[str]) -> Endpoint | str:
-        label = row.label(allocation.owners)
-        is_on_bridge = allocation.inner.get(label, allocation.network == "bridge")
-        if row.address and not is_on_bridge and row.address not in ambiguous:
-            return Endpoint(row.address, row.port)
-        for own in allocation.ports if label in allocation.unmapped else ():
-            if own.label == label:
-                return Endpoint(own.address, own.inside)  # Nomad tells the task to listen there, in NOMAD_PORT_label
-        if (port := _port_towards(row, allocation)) is not None:
-            return self._mapped(row, port.address, port)
-        advice = _NOT_MAPPED if allocation.network else _NOT_MAPPED + _FOR_THE_DRIVER
-        trouble = f"{row.address} is an address that other hosts have too" if row.address else "it has registered no address"
-        return advice.format(trouble=trouble, port=row.port or "PORT")
 
-    def _mapped(self, row: Registration, address: str, port: Port) -> Endpoint:
-        allocation = self.known[row.allocation]
-        inside = next((own for own in self._addresses(row, allocation) if (":" in own) == (":" in address)), "")
-        if inside:
-            return Endpoint(address, port.number, format_endpoint(inside, port.inside))
-        return Endpoint(address, port.number, needs_docker_proxy=allocation.published.get(port.label) == "docker")
+def locate(
+    row: Registration, allocation: Allocation | None, ambiguous: Container[str], takers: Sequence[Report]
+) -> Endpoint | str:
+    """Where an instance is reached, or else why it is refused. More than one host has the ``ambiguous`` addresses."""
+    if not row.port and not row.label():
+        return _NO_PORT
+    if allocation is None or not allocation.report.version:
+        return _NOT_KNOWN.format(address=row.address) if _is_on_a_bridge(row.address) else Endpoint(row.address, row.port)
+    if not is_inside(row, allocation):
+        port = next((port for port in allocation.ports if port.number == row.port), None)
+        return Endpoint(row.address, row.port) if port is None else _mapped(row, allocation, row.address, port, takers)
+    return _locate_inside(row, allocation, ambiguous, takers)
 
-    def _addresses(self, row: Registration, allocation: Allocation) -> Collection[str]:
-        """An instance's own addresses, as far as it still has them."""
-        report = allocation.report
-        if not allocation.network:  # only its registration has the driver's address, and that outlasts a reboot
-            may_be_gone = report.status == "pending" or report.is_lost
-            return [row.address] if _is_inside(row, allocation) and not may_be_gone else []
-        takers = (taker for taker in self._takers.values() if taker.node == report.node and taker.version > _rank(report))
-        taken = {address for taker in takers for address in taker.addresses}
-        return [address for address in report.addresses if address not in taken]
+
+def _locate_inside(
+    row: Registration, allocation: Allocation, ambiguous: Container[str], takers: Sequence[Report]
+) -> Endpoint | str:
+    label = row.label(allocation.owners)
+    is_on_bridge = allocation.inner.get(label, allocation.network == "bridge")
+    if row.address and not is_on_bridge and row.address not in ambiguous:
+        return Endpoint(row.address, row.port)
+    for own in allocation.ports if label in allocation.unmapped else ():
+        if own.label == label:
+            return Endpoint(own.address, own.inside)  # Nomad tells the task to listen there, in NOMAD_PORT_label
+    if (port := _port_towards(row, allocation)) is not None:
+        return _mapped(row, allocation, port.address, port, takers)
+    advice = _NOT_MAPPED if allocation.network else _NOT_MAPPED + _FOR_THE_DRIVER
+    trouble = f"{row.address} is an address that other hosts have too" if row.address else "it has registered no address"
+    return advice.format(trouble=trouble, port=row.port or "PORT")
+
+
+def _mapped(row: Registration, allocation: Allocation, address: str, port: Port, takers: Sequence[Report]) -> Endpoint:
+    inside = next((own for own in _addresses(row, allocation, takers) if (":" in own) == (":" in address)), "")
+    if inside:
+        return Endpoint(address, port.number, format_endpoint(inside, port.inside))
+    return Endpoint(address, port.number, needs_docker_proxy=allocation.published.get(port.label) == "docker")
+
+
+def _addresses(row: Registration, allocation: Allocation, takers: Sequence[Report]) -> Collection[str]:
+    """An instance's own addresses, as far as it still has them."""
+    report = allocation.report
+    if not allocation.network:  # only its registration has the driver's address, and that outlasts a reboot
+        may_be_gone = report.status == "pending" or report.is_lost
+        return [row.address] if is_inside(row, allocation) and not may_be_gone else []
+    later = (taker for taker in takers if taker.node == report.node and taker.version > _rank(report))
+    taken = {address for taker in later for address in taker.addresses}
+    return [address for address in report.addresses if address not in taken]
+
+
+def is_starting(allocation: Allocation) -> bool:
+    """Whether it waits for its address, without which its own host could not reach it."""
+    return bool(allocation.network) and allocation.report.status == "pending" and not allocation.report.addresses
 
 
 def _rank(report: Report) -> int:
@@ -160,7 +184,7 @@ def _is_on_a_bridge(address: str) -> bool:
     return False
 
 
-def _is_inside(row: Registration, allocation: Allocation) -> bool:
+def is_inside(row: Registration, allocation: Allocation) -> bool:
     """Whether an instance has registered an address of its own, and not one of its host."""
     if any(port.address == row.address for port in allocation.ports):
         return False

@@ -17,10 +17,13 @@ from functools import lru_cache
 from math import inf
 from typing import Final, NamedTuple
 
-from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
-from pyminuteman.sources.nomad.allocations import Allocations, Endpoint
+from pyminuteman.sources.base import SourceError, SourceState
+from pyminuteman.sources.instances import Instance
+from pyminuteman.sources.nomad.allocations import Allocations, locate
 from pyminuteman.sources.nomad.answers import Allocation, Registration, Service, Wanted
-from pyminuteman.sources.tagged_services import Instance, assemble
+from pyminuteman.sources.nomad.located import Located, instance_at, locate_all, tags_of
+from pyminuteman.sources.results import Results
+from pyminuteman.sources.tagged_services import assemble
 from pyminuteman.sources.tags import claimed_key, is_claim
 from pyminuteman.vips.model import VIP, VIPKey
 
@@ -75,6 +78,8 @@ class Services:
         self.allocations = Allocations()
         self.due = inf
         self._changes_seen = 0
+        self._results = Results()
+        self._tags: dict[Service, frozenset[str]] = {}
         self._gone: dict[_Place, _Gone] = {}
         self._inhabited: set[Service] = set()
         """The services that had any instance when they were last read. A canary's tags need not ask for a VIP."""
@@ -84,8 +89,10 @@ class Services:
 
     def starting(self) -> set[Service]:
         """The services with an instance that waits for its address."""
-        is_starting = self.allocations.is_starting
-        return {service for service, rows in self.registrations.items() if any(is_starting(row.allocation) for row in rows)}
+        waiting = self.allocations.starting
+        if not waiting:
+            return set()
+        return {service for service, rows in self.registrations.items() if any(row.allocation in waiting for row in rows)}
 
     def to_ask(self, reading: Reading) -> dict[str, Service]:
         """The allocations that :meth:`update` needs, each with one of its services."""
@@ -95,7 +102,7 @@ class Services:
             before = set(self.registrations.get(service, ()))  # an update in place may have changed the job
             for row in rows:
                 is_known = row in before and row.allocation in self.allocations.known
-                if not is_known or self.allocations.is_starting(row.allocation):
+                if not is_known or row.allocation in self.allocations.starting:
                     asked[row.allocation] = service
         return asked
 
@@ -108,9 +115,10 @@ class Services:
             tags = frozenset(tag for tag in row.tags if tag == place.claim or not is_claim(tag))
             is_stopped = row.allocation in allocations and not allocations[row.allocation].report.is_lost
             gone = self._gone[place] = _Gone(row._replace(tags=tags), is_stopped, now, kept_until, kept_until - _REVIEW_SECONDS)
-            if self.allocations.is_starting(row.allocation):  # it has never been a backend, and must not become one now
+            if row.allocation in self.allocations.starting:  # it has never been a backend, and must not become one now
                 gone.is_stopped, gone.halted_at = True, now
         self.registrations = {service: rows for service, rows in {**self.registrations, **reading}.items() if rows}
+        self._tags = {key: tags_of(rows) if key in reading else self._tags[key] for key, rows in self.registrations.items()}
         self._inhabited = inhabited & (self.registrations.keys() | {place.service for place in self._gone})
         self.allocations.read(allocations)
         running = {row.allocation for rows in self.registrations.values() for row in rows}
@@ -120,8 +128,11 @@ class Services:
 
     def _vanished(self, reading: Reading) -> Iterator[tuple[_Place, Registration]]:
         for service, rows in reading.items():
-            present = _places(service, rows)
-            for place, row in _places(service, self.registrations.get(service, ())).items():
+            before = self.registrations.get(service, ())
+            differing = set(before).difference(rows)
+            allocations = {row.allocation for row in differing}
+            present = _places(service, (row for row in rows if row.allocation in allocations))
+            for place, row in _places(service, filter(differing.__contains__, before)).items():
                 if place not in present:
                     yield place, row
 
@@ -130,8 +141,8 @@ class Services:
         if not self._gone:
             return set()
         claimants: dict[tuple[str, str], set[Service]] = {}
-        for service, rows in self.registrations.items():
-            for tag in {tag for row in rows for tag in row.tags}:
+        for service, tags in self._tags.items():
+            for tag in tags:
                 claimants.setdefault((service.namespace, tag), set()).add(service)
         return {
             Job(place.service.namespace, gone.row.job)
@@ -169,60 +180,58 @@ class Services:
         if now < self.due and self._changes_seen == self.allocations.changes:
             return self._state
         self._changes_seen = self.allocations.changes
-        ambiguous = self.allocations.ambiguous(row for rows in self.registrations.values() for row in rows)
-        tags: dict[str, set[str]] = {}
-        instances: dict[str, list[Instance]] = {}
-        working: dict[_Place, Endpoint] = {}
-        refused: list[SourceProblem] = []
-        for service, rows in self.registrations.items():
-            tags[str(service)] = {tag for row in rows for tag in row.tags}
-            for row in (row for row in rows if not self.allocations.is_starting(row.allocation)):
-                endpoint = self.allocations.locate(row, ambiguous)
-                if isinstance(endpoint, str):
-                    refused.append(SourceProblem(_where(service, row), endpoint))
-                    continue
-                instances.setdefault(str(service), []).append(_instance(service, row, endpoint))
-                working |= dict.fromkeys(_places(service, [row]), endpoint)
-        for place, listed in self._still_kept(working, ambiguous, now):
+        self._results.next_round()
+        located, ambiguous = locate_all(self.registrations, self.allocations, self._results)
+        tags = {str(service): set(own.tags) for service, own in located.items()}
+        instances = {str(service): list(own.instances) for service, own in located.items()}
+        for place, listed in self._still_kept(located, ambiguous, now):
             tags.setdefault(str(place.service), set()).update(self._gone[place].row.tags)
             if listed is not None:
                 instances.setdefault(str(place.service), []).append(listed)
-        catalog = {service: [f"minuteman.{tag}" for tag in own] for service, own in tags.items()}
         state = self._assembled = assemble(
-            {}, catalog, instances, with_agents=False, last=self._assembled, framework_of=_framework, seniority=self._ages()
+            {},
+            {service: [f"minuteman.{tag}" for tag in own] for service, own in tags.items()},
+            instances,
+            with_agents=False,
+            last=self._assembled,
+            framework_of=_framework,
+            seniority={str(service): own.job_index for service, own in located.items()},
+            results=self._results,
         )
-        problems = tuple(sorted((*state.problems, *refused)))
-        self._state = replace(state, vips=_of_namespaces(state.vips), rivals=_of_namespaces(state.rivals), problems=problems)
+        problems = tuple(sorted((*state.problems, *(problem for own in located.values() for problem in own.refused))))
+        vips, rivals = self._of_namespaces(state.vips), self._of_namespaces(state.rivals)
+        self._state = replace(state, vips=vips, rivals=rivals, problems=problems)
         return self._state
 
-    def _ages(self) -> dict[str, int]:
-        """For each service, when its oldest job was created."""
-        known = self.allocations.known
-        return {
-            str(service): min((known[row.allocation].job_index for row in rows if row.allocation in known), default=0)
-            for service, rows in self.registrations.items()
-        }
+    def _of_namespaces(self, vips: Iterable[VIP]) -> tuple[VIP, ...]:
+        return tuple(self._results.of((vip.principal, vip.key), _of_namespace, vip) for vip in vips)
 
     def _still_kept(
-        self, working: Mapping[_Place, Endpoint], ambiguous: Container[str], now: float
+        self, located: Mapping[Service, Located], ambiguous: Container[str], now: float
     ) -> list[tuple[_Place, Instance | None]]:
         """Forget the places whose time is over. Return the others, each with its instance if that is still listed."""
-        taken = {(place.service, place.claim, endpoint.address, endpoint.port) for place, endpoint in working.items()}
-        served = {(place.service, place.claim) for place in working}
+        served = {
+            (service, tag): endpoints
+            for service, own in located.items()
+            for tag, endpoints in own.endpoints.items()
+            if _claimed(tag, service.namespace)
+        }
+        taken: set[tuple[Service, str, tuple[str, int]]] = set()
         in_namespace = {(service.namespace, claim) for service, claim in served}
-        in_use = set(map(_key_of, working))
+        in_use = {_claimed(claim, namespace) for namespace, claim in in_namespace}
         stopping = sum(gone.is_stopped and now < gone.since + _MANY_HALTED_SECONDS for gone in self._gone.values())
-        halted_seconds = _MANY_HALTED_SECONDS if stopping > max(1, len(working)) else _HALTED_SECONDS
+        halted_seconds = _MANY_HALTED_SECONDS if stopping > max(1, sum(map(len, served.values()))) else _HALTED_SECONDS
         kept: list[tuple[_Place, Instance | None]] = []
         self.due = inf
         for place, gone in reversed(list(self._gone.items())):  # of two at one endpoint, the later counts
             has_successor = (place.service, place.claim) in served
             has_moved = not has_successor and not gone.is_wanted and (place.service.namespace, place.claim) in in_namespace
             may_get_successor = not has_successor and place.service in self._inhabited
-            endpoint = self.allocations.locate(gone.row, ambiguous)
-            listed = None if isinstance(endpoint, str) else _instance(place.service, gone.row, endpoint)
-            at = place.service, place.claim, *((place.address, place.port) if listed is None else (listed.address, listed.port))
-            if at in taken or has_moved:
+            listed = self._last_instance(place, ambiguous)
+            endpoint = (place.address, place.port) if listed is None else (listed.address, listed.port)
+            at = place.service, place.claim, endpoint
+            is_taken = at in taken or endpoint in served.get((place.service, place.claim), ())
+            if is_taken or has_moved:
                 until = now
             elif now >= gone.since + KEPT_SECONDS:
                 listed, until = None, now if _key_of(place) in in_use else gone.kept_until
@@ -237,7 +246,7 @@ class Services:
                 if until <= now and not has_successor:
                     listed, until = None, gone.since + KEPT_SECONDS
                 elif listed is not None:  # without its settings, which must not count against those of its successors
-                    listed = replace(listed, weight=0, is_halted=True, tags=frozenset({place.claim}))
+                    listed = listed._replace(weight=0, is_halted=True, tags=frozenset({place.claim}))
             if now < until:
                 taken.add(at)
                 kept.append((place, listed))
@@ -246,6 +255,13 @@ class Services:
                 del self._gone[place]
         return kept[::-1]
 
+    def _last_instance(self, place: _Place, ambiguous: Container[str]) -> Instance | None:
+        row, allocation = self._gone[place].row, self.allocations.known.get(place.allocation)
+        endpoint = locate(
+            row, allocation, ambiguous, self.allocations.takers_on([allocation.report.node] if allocation else ())
+        )
+        return None if isinstance(endpoint, str) else instance_at(place.service, row, endpoint)
+
 
 def _key_of(place: _Place) -> VIPKey | None:
     return _claimed(place.claim, place.service.namespace)
@@ -253,15 +269,6 @@ def _key_of(place: _Place) -> VIPKey | None:
 
 def _claiming(reading: Reading) -> Reading:
     return {service: tuple(row for row in rows if any(map(is_claim, row.tags))) for service, rows in reading.items()}
-
-
-def _where(service: Service, row: Registration) -> str:
-    return f"service {service} in allocation {row.allocation[:8]}"
-
-
-def _instance(service: Service, row: Registration, endpoint: Endpoint) -> Instance:
-    address, port, local, needs_docker_proxy = endpoint
-    return Instance(_where(service, row), address, port, 1, "", row.tags, local=local, needs_docker_proxy=needs_docker_proxy)
 
 
 def _places(service: Service, rows: Iterable[Registration]) -> dict[_Place, Registration]:
@@ -286,5 +293,5 @@ def _framework(service: str) -> str:
     return f"{_namespace(service)}.nomad"
 
 
-def _of_namespaces(vips: Iterable[VIP]) -> tuple[VIP, ...]:
-    return tuple(replace(vip, principal=_namespace(vip.principal), service=vip.principal) for vip in vips)
+def _of_namespace(vip: VIP) -> VIP:
+    return replace(vip, principal=_namespace(vip.principal), service=vip.principal)

@@ -3,7 +3,8 @@
 from typing import Any
 
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.tagged_services import Instance, assemble
+from pyminuteman.sources.instances import Instance
+from pyminuteman.sources.tagged_services import assemble
 
 
 def instance(number: int, *tags: str, **changes: Any) -> Instance:
