@@ -9,6 +9,7 @@ import glob
 import re
 from collections.abc import Container, Iterator, Mapping
 from fnmatch import fnmatchcase
+from functools import cache
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
@@ -137,13 +138,14 @@ def read_services(answer: Any) -> frozenset[Service]:
 
 def read_registrations(answer: Any) -> tuple[Registration, ...]:
     """A service's instances, oldest first."""
+    tags_in, splits_of = cache(own_tags), cache(_splits)  # most instances have the same
     return tuple(
         Registration(
             _text(row["AllocID"]),
             _text(row.get("Address", "")),
             int(row.get("Port", 0)),
-            own_tags(_rows(row.get("Tags"))),
-            _splits(_text(row["ID"]).partition(f"{row['AllocID']}-")[2], _text(row.get("ServiceName", ""))),
+            tags_in(tuple(_rows(row.get("Tags")))),
+            splits_of(_text(row["ID"]).partition(f"{row['AllocID']}-")[2], _text(row.get("ServiceName", ""))),
             _text(row.get("JobID", "")),
         )
         for row in sorted(_rows(answer), key=lambda row: (row["CreateIndex"], row["ID"]))

@@ -65,7 +65,8 @@ def locate_all(
     for service, rows in registrations.items():
         doubtful = frozenset(address for address in addresses[service].inner if address in ambiguous)
         takers = allocations.takers_on(addresses[service].nodes)
-        located[service] = results.of(service, _located, service, rows, known[service], doubtful, takers)
+        locator = results.of(service, _Locator, service, doubtful, takers)
+        located[service] = results.of(service, _Locator.of, locator, rows, known[service])
     return located, ambiguous
 
 
@@ -77,26 +78,35 @@ def _addresses(rows: Sequence[Registration], allocations: Sequence[Allocation | 
     )
 
 
-def _located(
-    service: Service,
-    rows: Sequence[Registration],
-    allocations: Sequence[Allocation | None],
-    ambiguous: frozenset[str],
-    takers: Sequence[Report],
-) -> Located:
-    job_index = min((allocation.job_index for allocation in allocations if allocation), default=0)
-    found = Located(tags_of(rows), job_index)
-    for row, allocation in zip(rows, allocations, strict=True):
+class _Locator:
+    """Locates the instances of one service. It keeps each result until its registration or its allocation changes."""
+
+    def __init__(self, service: Service, ambiguous: frozenset[str], takers: Sequence[Report]) -> None:
+        self._service = service
+        self._ambiguous = ambiguous
+        self._takers = takers
+        self._results = Results()
+
+    def of(self, rows: Sequence[Registration], allocations: Sequence[Allocation | None]) -> Located:
+        self._results.next_round()
+        found = Located(tags_of(rows), min((allocation.job_index for allocation in allocations if allocation), default=0))
+        for row, allocation in zip(rows, allocations, strict=True):
+            match self._results.of(row, _Locator._one, self, row, allocation):
+                case SourceProblem() as problem:
+                    found.refused.append(problem)
+                case Instance() as instance:
+                    found.instances.append(instance)
+                    for tag in row.tags:
+                        found.endpoints.setdefault(tag, set()).add((instance.address, instance.port))
+        return found
+
+    def _one(self, row: Registration, allocation: Allocation | None) -> Instance | SourceProblem | None:
         if allocation and is_starting(allocation):
-            continue
-        endpoint = locate(row, allocation, ambiguous, takers)
+            return None
+        endpoint = locate(row, allocation, self._ambiguous, self._takers)
         if isinstance(endpoint, str):
-            found.refused.append(SourceProblem(_where(service, row), endpoint))
-            continue
-        found.instances.append(instance_at(service, row, endpoint))
-        for tag in row.tags:
-            found.endpoints.setdefault(tag, set()).add((endpoint.address, endpoint.port))
-    return found
+            return SourceProblem(_where(self._service, row), endpoint)
+        return instance_at(self._service, row, endpoint)
 
 
 def tags_of(rows: Sequence[Registration]) -> frozenset[str]:

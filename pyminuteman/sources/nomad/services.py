@@ -14,6 +14,7 @@
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from itertools import chain
 from math import inf
 from typing import Final, NamedTuple
 
@@ -268,7 +269,8 @@ def _key_of(place: _Place) -> VIPKey | None:
 
 
 def _claiming(reading: Reading) -> Reading:
-    return {service: tuple(row for row in rows if any(map(is_claim, row.tags))) for service, rows in reading.items()}
+    claims = set(filter(is_claim, chain.from_iterable(map(tags_of, reading.values()))))
+    return {service: tuple(row for row in rows if not claims.isdisjoint(row.tags)) for service, rows in reading.items()}
 
 
 def _places(service: Service, rows: Iterable[Registration]) -> dict[_Place, Registration]:
