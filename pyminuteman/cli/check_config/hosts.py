@@ -36,7 +36,7 @@ def _advertised(config: Configuration, contacts: list[str]) -> str:
 
 
 def _saved_members(config: Configuration) -> list[list[str]]:
-    return [[member.record.endpoint.address] for member in peek_members(config.node.state_directory) if member.lost_at is None]
+    return [[member.record.endpoint.address] for member in peek_members(config.node.state_directory) if not member.is_expired]
 
 
 def _members(config: Configuration) -> list[list[str]]:
