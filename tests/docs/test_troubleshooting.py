@@ -26,7 +26,8 @@ def test_conntrack_shows_the_client_and_its_backend(tmp_path: Path) -> None:
     tool("conntrack")
     (command,) = typed(PAGE, SECTION)
     (shown,) = (lines for section, language, _, lines in blocks(PAGE) if (section, language) == (SECTION, "text"))
-    expected = ("...", f"...{shown[0].replace('10.0.0.', '10.61.0.')}", "...")
+    line = " ".join(map(str.strip, shown))  # the page wraps it
+    expected = ("...", f"...{line.replace('10.0.0.', '10.61.0.')}", "...")
     with Machines(["web1", "web2"], tmp_path, {"10.0.0.": "10.61.0."}) as machines:
         machines.prepare("web2", "systemctl start web")
         machines.prepare("web1", f"mkdir -p /etc/minuteman/vips.d; {VIP}")
