@@ -92,6 +92,11 @@ def serve(lan: Lan, section: str, commands: dict[int, list[str]], listening: str
     lan.until(lambda: all(map(is_served, lan.nodes)) and lan.answerers(), "the VIP is served")
     for node in lan.nodes:
         assert lan.cluster.post(node, "/v1/wait", {"until": "balanced", "source": "files"})["over"]
+    # A new VIP uses unchecked backends, but only until the first has passed. The others' clients would then move.
+    asked = [
+        (node, {"until": "ready", "backend": lan.address(own) + listening.strip()}) for node in lan.nodes for own in lan.nodes
+    ]
+    lan.until(lambda: all(lan.cluster.post(node, "/v1/wait", body)["over"] for node, body in asked), "both servers have passed")
 
 
 def test_ftp_clients_download_from_their_own_server_also_during_a_drain(lan: Lan, tmp_path: Path) -> None:

@@ -242,7 +242,7 @@ def test_the_archive_has_what_a_diagnosis_needs(cluster: DaemonCluster, tmp_path
     assert failed == {}
     assert {name for name, part in parts.items() if part["state"] == "ok"} == set(files) - {"MANIFEST.json"}
 
-    lines = [f"-A -t {VIP}:80 -s rr", *(f"-a -t {VIP}:80 -r {cluster.address(node)}:{PORT} -m -w 1" for node in range(2))]
+    lines = [f"-A -t {VIP}:80 -s wrr", *(f"-a -t {VIP}:80 -r {cluster.address(node)}:{PORT} -m -w 1" for node in range(2))]
     assert files["ipvs/rules.txt"].splitlines() == lines
     ipvsadm = cluster.namespaces.command_inside(0, [tool("ipvsadm"), "-Sn"])
     assert files["ipvs/rules.txt"] == subprocess.run(ipvsadm, capture_output=True, text=True, check=True).stdout
