@@ -89,6 +89,7 @@ def _give_up(_number: int, _frame: FrameType | None) -> None:
 def main() -> int:
     options = arguments()
     os.environ["PATH"] = search_path()
+    os.environ["OPENSSL_CONF"] = os.devnull  # a host's own may prefer a curve that makes every handshake three times as slow
     if reason := why_not([*options.lanes, "haproxy", "openssl"]):  # these two make the web server
         sys.exit(reason)
     os.chdir(ROOT)  # for the programs that are started, here and in the guest
