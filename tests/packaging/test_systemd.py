@@ -61,7 +61,9 @@ def test_systemd_has_nothing_to_complain_of(tmp_path: Path, drop_in: Path | None
     installed(tmp_path, *filter(None, [drop_in]))
     for name in ("minuteman.service", "minuteman@blue.service"):
         if drop_in is None or "@" not in name:
-            assert run(tool("systemd-analyze", "systemd"), "verify", "--man=no", tmp_path / name) == ""
+            said = run(tool("systemd-analyze", "systemd"), "verify", "--man=no", tmp_path / name).splitlines()
+            # It also loads the units of other packages on this machine, and names their files when it complains of them.
+            assert [line for line in said if not line.startswith(("/lib/systemd/", "/usr/lib/systemd/"))] == []
 
 
 def test_the_linter_detects_a_planted_mistake(tmp_path: Path) -> None:
