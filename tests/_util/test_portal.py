@@ -95,15 +95,18 @@ CODES = {"ctrl-c": 130, "exit": 3, "error": 4, "cancel": 5}
 async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(what, form, how):
     async with open_node(name="witness", bind="127.0.0.1:0", kernel=FakeKernel(), settings=PATIENT_NODE) as witness:
         runner = parts_of(witness).runner
+
+        def statuses():
+            # A node of another test may have had a contact at this port.
+            return [member.status for member in runner.controller.members().values() if member.record.name == "guest"]
+
         command = [sys.executable, "-W", "error", "-c", PROGRAM, what, form, how, witness.endpoint]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         child = await trio.lowlevel.open_process(command, **pipes)
         try:
             with trio.fail_after(120):
                 assert await child.stdout.receive_some()
-                await until_async(
-                    lambda: [member.status for member in runner.controller.members().values()] == [MemberStatus.ALIVE]
-                )
+                await until_async(lambda: statuses() == [MemberStatus.ALIVE], lambda: str(runner.controller.members()))
                 if what == "node":
                     # A new member's first entries can overtake the news of its joining, and are fetched again half a second
                     # later. Until then, the witness could not accept its goodbye, which builds on them.
@@ -123,7 +126,7 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
         if what == "node":
             await until_async(lambda: runner.store.get_all(RESTARTING))
         else:
-            await until_async(lambda: [member.status for member in runner.controller.members().values()] == [MemberStatus.LEFT])
+            await until_async(lambda: statuses() == [MemberStatus.LEFT], lambda: str(runner.controller.members()))
 
 
 SIGNAL_THAT_WAKES_NOBODY = """
