@@ -39,7 +39,10 @@ from pyminuteman.testing.fake_kernel import FakeKernel
 what, form, how, contact = sys.argv[1:]
 signal.signal(signal.SIGINT, signal.default_int_handler)
 arguments = dict(name="guest", bind="127.0.0.1:0", contacts=[contact])
-opening = open_node(kernel=FakeKernel(), **arguments) if what == "node" else open_membership(**arguments)
+if what == "node":
+    opening = open_node(kernel=FakeKernel(), settings={"cluster": {"name": "goodbyes"}}, **arguments)
+else:
+    opening = open_membership(cluster="goodbyes", **arguments)
 
 def inside():
     print("inside", flush=True)
@@ -93,20 +96,19 @@ CODES = {"ctrl-c": 130, "exit": 3, "error": 4, "cancel": 5}
     [(form, how) for form in ("trio", "asyncio", "blocking") for how in CODES if (form, how) != ("blocking", "cancel")],
 )
 async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(what, form, how):
-    async with open_node(name="witness", bind="127.0.0.1:0", kernel=FakeKernel(), settings=PATIENT_NODE) as witness:
+    settings = PATIENT_NODE | {"cluster": {"name": "goodbyes"}}  # a node of another test may have had a contact at our port
+    async with open_node(name="witness", bind="127.0.0.1:0", kernel=FakeKernel(), settings=settings) as witness:
         runner = parts_of(witness).runner
-
-        def statuses():
-            # A node of another test may have had a contact at this port.
-            return [member.status for member in runner.controller.members().values() if member.record.name == "guest"]
-
         command = [sys.executable, "-W", "error", "-c", PROGRAM, what, form, how, witness.endpoint]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         child = await trio.lowlevel.open_process(command, **pipes)
         try:
             with trio.fail_after(120):
                 assert await child.stdout.receive_some()
-                await until_async(lambda: statuses() == [MemberStatus.ALIVE], lambda: str(runner.controller.members()))
+                await until_async(
+                    lambda: [member.status for member in runner.controller.members().values()] == [MemberStatus.ALIVE],
+                    lambda: str(runner.controller.members()),
+                )
                 if what == "node":
                     # A new member's first entries can overtake the news of its joining, and are fetched again half a second
                     # later. Until then, the witness could not accept its goodbye, which builds on them.
@@ -126,7 +128,7 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
         if what == "node":
             await until_async(lambda: runner.store.get_all(RESTARTING))
         else:
-            await until_async(lambda: statuses() == [MemberStatus.LEFT], lambda: str(runner.controller.members()))
+            await until_async(lambda: [member.status for member in runner.controller.members().values()] == [MemberStatus.LEFT])
 
 
 SIGNAL_THAT_WAKES_NOBODY = """

@@ -11,10 +11,18 @@ from random import Random
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from pyminuteman.health._native import lib
 from pyminuteman.health.checks import CheckFailed, HTTPCheck
-from pyminuteman.health.dialogue import REPLY_MAX_BYTES, REST_BYTES_PER_SECOND, REST_MAX_BYTES, REST_PAUSE_SECONDS, REST_SECONDS
+from pyminuteman.health.dialogue import (
+    REPLY_MAX_BYTES,
+    REST_BYTES_PER_SECOND,
+    REST_MAX_BYTES,
+    REST_PAUSE_SECONDS,
+    REST_SECONDS,
+    read_the_rest,
+)
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.kinds.exchanges import StreamCheck
 from pyminuteman.health.monitor import Monitor, Target, open_monitor
@@ -231,6 +239,21 @@ async def test_an_endless_page_passes_and_is_closed(piece) -> None:
         assert (await attempt(check, REST_SECONDS * 0.8)).result is Result.PASSED
         await until_async(lambda: len(ended) == 2 and not monitor.metrics()["running"])
         assert monitor.health("web").has_passed
+
+
+@pytest.mark.parametrize(("size", "seconds"), [(1, 0.1), (20_000, 0.5), (500_000, 0.05)], ids=["trickles", "flows", "huge"])
+def test_the_rest_of_a_page_is_read_only_while_it_comes_quickly(size, seconds) -> None:
+    class Page:
+        async def receive_some(self) -> bytes:
+            await trio.sleep(0.01)
+            return bytes(size)
+
+    async def spent() -> float:
+        began = trio.current_time()
+        await read_the_rest(Page(), None)
+        return trio.current_time() - began
+
+    assert trio.run(spent, clock=MockClock(autojump_threshold=0)) == pytest.approx(seconds, abs=0.005)
 
 
 @pytest.mark.trio

@@ -190,9 +190,9 @@ def test_a_knock_deletes_no_entry_of_the_clients_own_connection(stack, address):
     server = Server(stack, address)
     nft(RULES)
     pair = server.connect(20_000)
-    before = [flow.identity for flow in entries_to(server.place)]
+    before = [flow._replace(seconds_left=0) for flow in entries_to(server.place)]
     missed(knock_at_clients([Connection("TCP", address, 20_000, *server.place, *server.place, "", 0)]))
-    assert [flow.identity for flow in entries_to(server.place)] == before != []
+    assert [flow._replace(seconds_left=0) for flow in entries_to(server.place)] == before != []
     assert all(map(is_open, pair))
 
 
