@@ -6,6 +6,8 @@ from typing import Final, NamedTuple, Protocol
 
 import trio
 
+from pyminuteman.health.streams import Stream
+
 REPLY_MAX_BYTES: Final = 131072
 """A reply ends here, for trio as for C (``PMM_REPLY_MAX``)."""
 REST_MAX_BYTES: Final = 2 << 20
@@ -44,7 +46,7 @@ class Dialogue(Protocol):
         """The texts that have decided this reply, as far as there are any."""
 
 
-async def converse(check: Dialogue, stream: trio.abc.Stream) -> None:
+async def converse(check: Dialogue, stream: Stream) -> None:
     """Send the message, and read until the reply passes or fails."""
     await stream.send_all(check.message())
     reply, has_ended = b"", False
@@ -59,7 +61,7 @@ async def converse(check: Dialogue, stream: trio.abc.Stream) -> None:
         has_ended = not piece or len(reply) == REPLY_MAX_BYTES
 
 
-async def read_the_rest(stream: trio.abc.Stream, sock: trio.socket.SocketType, *, closes_first: bool = False) -> None:
+async def read_the_rest(stream: Stream, sock: trio.socket.SocketType, *, closes_first: bool = False) -> None:
     """Discard what a server writes after the check has its result, until it closes the connection. C does the same.
 
     Closing earlier would answer those bytes with a reset, and servers log that. A server that pauses may be waiting for us, so

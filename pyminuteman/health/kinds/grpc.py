@@ -13,12 +13,12 @@ from typing import Final
 
 import trio
 
-from pyminuteman._system.tls_stream import secured
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.extras import needs_extra
 from pyminuteman.health.checks import CheckFailed, _TurnedAway, broken_stream, connected, server_name
 from pyminuteman.health.dialogue import read_the_rest
 from pyminuteman.health.grpc_messages import PATH, failure_in, question
+from pyminuteman.health.streams import Stream, TLSStream, stream_of
 
 _REPLY_MAX_BYTES: Final = 32768
 """gRPC suggests 8 KiB each for headers and trailers. This fits into HTTP/2's first window, so none has to be opened."""
@@ -47,21 +47,21 @@ class GRPCCheck:
             await trio.to_thread.run_sync(_load_h2)
         call = _Call(self._headers(), question(self.service))
         async with connected(self.address, self.port) as sock:
-            with secured(trio.SocketStream(sock), self.tls, server_name(self)) as stream:
-                try:
-                    await self._make(call, stream)
-                except trio.BrokenResourceError as error:
-                    raise broken_stream(self, error.__cause__) from None
-                with suppress(trio.BrokenResourceError):
-                    await stream.send_all(call.farewell())
-                await read_the_rest(stream, sock, closes_first=True)
+            stream = stream_of(sock, self.tls, server_name(self))
+            try:
+                await self._make(call, stream)
+            except trio.BrokenResourceError as error:
+                raise broken_stream(self, error.__cause__) from None
+            with suppress(trio.BrokenResourceError):
+                await stream.send_all(call.farewell())
+            await read_the_rest(stream, sock, closes_first=True)
         if failure := failure_in(call.headers, call.body, self.service):
             raise self._failure(failure.words, is_servers_fault=failure.is_servers_fault)
 
-    async def _make(self, call: _Call, stream: trio.abc.Stream) -> None:
-        if isinstance(stream, trio.SSLStream):
-            await stream.do_handshake()
-            if stream.selected_alpn_protocol() != "h2":  # RFC 9113, 3.2
+    async def _make(self, call: _Call, stream: Stream) -> None:
+        if isinstance(stream, TLSStream):
+            protocol = await stream.agreed_protocol()
+            if protocol != "h2":  # RFC 9113, 3.2
                 raise self._failure("the server does not offer HTTP/2 in its handshake (ALPN), which gRPC needs")
         while not call.has_ended:
             if data := call.data_to_send():
