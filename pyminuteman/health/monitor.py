@@ -33,7 +33,7 @@ from pyminuteman.health.running.lateness import Lateness, delay_max
 from pyminuteman.health.running.runner import BATCH, Runner
 from pyminuteman.health.running.target_state import Health, Target, TargetState
 from pyminuteman.health.running.timetable import Timetable
-from pyminuteman.health.running.turns import Turns, descriptor_budget, first_delays, pace_of, share
+from pyminuteman.health.running.turns import Turns, descriptor_budget, first_delays, on_tick, pace_of, share
 
 __all__ = ["Changes", "Health", "Monitor", "Target", "open_monitor"]
 
@@ -317,6 +317,8 @@ class Monitor[K: Hashable]:
                 pass  # there is no thread yet. The runner makes this check, or tells why it cannot.
             else:
                 return
+        if watched.has_tls:
+            watched.due = on_tick(watched.due, self._clock.current_time(), watched.target.policy.timeout_seconds)
         self._timetable.add(watched, watched.due)
 
     def _routine(self, watched: TargetState[K], news: News | None) -> Routine | FirstPasses | None:

@@ -8,6 +8,7 @@ from random import Random
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.health.checks import Check, TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, PacedPolicy
+from pyminuteman.health.kinds.wrapped import unwrapped
 from pyminuteman.health.results import Obstacle, Result
 from pyminuteman.health.running.attempts import Attempt
 from pyminuteman.health.running.connections import FirstPasses, plain_check
@@ -83,6 +84,10 @@ class TargetState[K: Hashable]:
     @property
     def only_connects(self) -> bool:
         return isinstance(self.plain, TCPCheck)
+
+    @property
+    def has_tls(self) -> bool:
+        return getattr(unwrapped(self.target.check), "_has_tls", False)
 
     def first_passes(self) -> FirstPasses | None:
         """The passes of a new check that cannot decide anything yet, so that C may count them."""

@@ -10,13 +10,14 @@ share would starve one side's slow checks while the other's places stand idle.
 5. A program runs at most ``concurrency`` times at once, since a process costs far more than a descriptor.
 6. Owners that wait take turns.
 7. Of many new checks that need a place in C, at most 1,200 begin in a second.
+8. Checks over TLS start together, at multiples of 50 ms.
 """
 
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
 from enum import IntEnum, auto
 from itertools import count, repeat
-from math import inf
+from math import floor, inf
 from typing import Final, NamedTuple
 
 PLACE_SECONDS: Final = 0.05
@@ -25,6 +26,7 @@ _MANY_AN_HOUR: Final = 500 * 3600
 """So many checks hold 25 of the 64 places if they are slow, and leave 60,000 entries in conntrack."""
 _SHORT_TICK_SECONDS: Final = 0.01
 _LONG_TICK_SECONDS: Final = 0.05
+_HURRY_SECONDS: Final = 0.4
 _WAVE_CHECKS: Final = 600
 _WAVE_SECONDS: Final = 0.5
 """By default, the first checks of one wave are spread over this time, and so are their second ones."""
@@ -60,6 +62,16 @@ def pace_of(checks_an_hour: int, *, is_confirmed: bool) -> Pace:
         return Pace(PLACE_SECONDS, _SHORT_TICK_SECONDS, resets=True)
     # C can make far more checks than would get a place. These are spread over their interval already.
     return Pace(PLACE_SECONDS * _MANY_AN_HOUR / checks_an_hour, _LONG_TICK_SECONDS, resets=True)
+
+
+def on_tick(due: float, now: float, timeout_seconds: float) -> float:
+    """When a check over TLS starts. Those that start together share the loop's turns and the processor's caches."""
+    if due - now < _HURRY_SECONDS:  # the tick would shorten this pause too much
+        return due
+    if timeout_seconds < _HURRY_SECONDS:  # the others' handshakes would take too much of its time
+        return due
+    # The time is rounded down, so that a failure is never noticed later than the interval says.
+    return floor(due / _LONG_TICK_SECONDS) * _LONG_TICK_SECONDS
 
 
 def first_delays() -> Iterator[float]:

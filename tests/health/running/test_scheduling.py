@@ -2,6 +2,7 @@
 
 import resource
 import socket
+import ssl
 from itertools import pairwise
 
 import pytest
@@ -9,14 +10,16 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from pyminuteman.controller.backends.watchers.prober import Prober
-from pyminuteman.health.checks import TCPCheck
+from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target, open_monitor
 from pyminuteman.health.results import Result
 from pyminuteman.health.running.attempts import attempt
-from pyminuteman.health.targets import _AtOtherPort
+from pyminuteman.health.targets import _AtOtherPort, target_of
+from pyminuteman.ipvs import Protocol
 from pyminuteman.views.problems.vips import of_backends
-from pyminuteman.vips.model import BackendKey
+from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.model import Backend, BackendKey
 from pyminuteman.vips.table.desired import DesiredTable
 from tests.api.double import observation
 from tests.support.hanging_checks import Slow, silent_port
@@ -51,6 +54,29 @@ async def test_the_first_hang_of_many_checks_delays_no_other(seconds, hosts, ope
             assert monitor.metrics()["running"] <= open_files // 4
     assert len(good.starts) >= 14
     assert max(later - earlier for earlier, later in pairwise(good.starts)) <= 1.11
+
+
+@pytest.mark.parametrize(
+    ("check", "are_together"),
+    [
+        (target_of(HealthCheck("https"), CheckPolicy(), Backend("127.0.0.1", 1), Protocol.TCP).check, True),
+        (target_of(HealthCheck("grpcs", port=2), CheckPolicy(), Backend("127.0.0.1", 1), Protocol.TCP).check, True),
+        (HTTPCheck(address="127.0.0.1", port=1, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)), True),
+        (target_of(HealthCheck("udp"), CheckPolicy(), Backend("127.0.0.1", 1), Protocol.UDP).check, False),
+    ],
+    ids=["https", "grpcs", "with a context", "udp"],
+)
+@on_virtual_clock
+async def test_only_checks_over_tls_start_together(check, are_together) -> None:
+    stand_in = Slow("host0", 80, 0)
+    async with open_monitor() as monitor:
+        monitor.substitute = lambda _: stand_in
+        monitor.watch(dict.fromkeys(range(200), Target(check)))
+        await trio.sleep(5)
+        stand_in.starts.clear()
+        await trio.sleep(10)
+    assert len(stand_in.starts) >= 900
+    assert (len(set(stand_in.starts)) <= 201) == are_together
 
 
 @on_virtual_clock

@@ -7,7 +7,17 @@ import pytest
 
 from pyminuteman.health.running.lateness import Lateness
 from pyminuteman.health.running.timetable import Timetable
-from pyminuteman.health.running.turns import PLACE_SECONDS, Need, Owner, Turns, descriptor_budget, first_delays, pace_of, share
+from pyminuteman.health.running.turns import (
+    PLACE_SECONDS,
+    Need,
+    Owner,
+    Turns,
+    descriptor_budget,
+    first_delays,
+    on_tick,
+    pace_of,
+    share,
+)
 
 A, B = Owner("a", Need.PLACE), Owner("b", Need.PLACE)
 
@@ -124,6 +134,12 @@ def test_slow_servers_leave_places_for_any_number_of_checks_that_have_a_verdict(
     per_second = backends / 2
     assert per_second * pace_of(int(per_second * 3600), is_confirmed=True).place_seconds == pytest.approx(25)
     assert pace_of(int(per_second * 3600), is_confirmed=False).place_seconds == PLACE_SECONDS
+
+
+def test_a_tick_never_delays_a_check_and_spares_short_pauses_and_timeouts() -> None:
+    assert on_tick(12.049, 10, 1) == on_tick(12.001, 10, 1) == pytest.approx(12)
+    assert on_tick(12.049, 11.9, 1) == 12.049
+    assert on_tick(12.049, 10, 0.1) == 12.049
 
 
 def test_many_first_checks_begin_in_waves_of_600_every_half_second() -> None:
