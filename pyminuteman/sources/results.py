@@ -5,7 +5,10 @@ from typing import Any
 
 
 class Results:
-    """The results of pure functions, each under a key. Comparing their arguments takes far less time than calling them."""
+    """The results of pure functions, each under a key. Comparing their arguments takes far less time than calling them.
+
+    No argument or result may refer to the object that keeps it, because the daemon collects old cycles only once a day.
+    """
 
     def __init__(self) -> None:
         self._used: dict[Hashable, tuple[object, Any]] = {}

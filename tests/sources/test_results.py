@@ -1,14 +1,18 @@
 """A source that keeps its results gives the same states as one that builds everything, and builds only what has changed."""
 
 import copy
+import gc
+from contextlib import contextmanager
 
 import pytest
 
+from pyminuteman.sources.document import parse_vip_with
 from pyminuteman.sources.instances import Instance
 from pyminuteman.sources.nomad.answers import Allocation, Registration, Report, Service
 from pyminuteman.sources.nomad.services import Services
 from pyminuteman.sources.results import Results
 from pyminuteman.sources.tagged_services import assemble
+from pyminuteman.vips.model import Backend
 from tests.support.sources.random_registries import consul_history, nomad_history
 
 
@@ -34,6 +38,38 @@ def test_kept_results_of_nomad_equal_fresh_ones(seed):
     for now, _ in zip(nomad_history(seed, kept), nomad_history(seed, fresh), strict=True):
         fresh._results = Results()
         assert kept.state(now) == fresh.state(now)
+
+
+@contextmanager
+def without_cycles():
+    """The daemon collects old cycles only once a day, so whatever a change leaves in one piles up."""
+    gc.collect()
+    gc.disable()
+    try:
+        yield
+        assert gc.collect() == 0
+    finally:
+        gc.enable()
+
+
+def test_changes_in_consul_leave_no_cycles():
+    results, last = Results(), None
+    with without_cycles():
+        for services in consul_history(0):
+            last = built({name: service.instances for name, service in services.items()}, last, results)
+
+
+def test_changes_in_nomad_leave_no_cycles():
+    services = Services()
+    with without_cycles():
+        for now in nomad_history(0, services):
+            services.state(now)
+
+
+def test_a_vip_in_use_does_not_stand_in_for_one_whose_backends_only_print_alike():
+    backends = Backend("10.0.0.1", 80), Backend("10.0.0.1", 80, needs_docker_proxy=True)
+    vips = [parse_vip_with({"listen": "tcp://198.18.0.1:80"}, [("one", backend)], []) for backend in backends]
+    assert tuple(vip.backends[0] for vip in vips) == backends
 
 
 def test_a_change_in_consul_builds_only_the_new_backend():

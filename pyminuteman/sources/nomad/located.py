@@ -65,8 +65,8 @@ def locate_all(
     for service, rows in registrations.items():
         doubtful = frozenset(address for address in addresses[service].inner if address in ambiguous)
         takers = allocations.takers_on(addresses[service].nodes)
-        locator = results.of(service, _Locator, service, doubtful, takers)
-        located[service] = results.of(service, _Locator.of, locator, rows, known[service])
+        kept = results.of(service, Results)
+        located[service] = results.of(service, _located, service, rows, known[service], (doubtful, takers), kept)
     return located, ambiguous
 
 
@@ -78,35 +78,41 @@ def _addresses(rows: Sequence[Registration], allocations: Sequence[Allocation | 
     )
 
 
-class _Locator:
-    """Locates the instances of one service. It keeps each result until its registration or its allocation changes."""
+def _located(
+    service: Service,
+    rows: Sequence[Registration],
+    allocations: Sequence[Allocation | None],
+    shared: tuple[Container[str], Sequence[Report]],
+    kept: Results,
+) -> Located:
+    """``shared`` has the ambiguous addresses and the takers, and ``kept`` has the service's instances of the last time."""
+    ambiguous, takers = shared
+    kept.next_round()
+    found = Located(tags_of(rows), min((allocation.job_index for allocation in allocations if allocation), default=0))
+    on_hosts: dict[str, list[Report]] = {}
+    for taker in takers:
+        on_hosts.setdefault(taker.node, []).append(taker)
+    for row, allocation in zip(rows, allocations, strict=True):
+        on_host = on_hosts.get(allocation.report.node, ()) if allocation else ()
+        match kept.of(row, _instance, service, row, allocation, row.address in ambiguous, on_host):
+            case SourceProblem() as problem:
+                found.refused.append(problem)
+            case Instance() as instance:
+                found.instances.append(instance)
+                for tag in row.tags:
+                    found.endpoints.setdefault(tag, set()).add((instance.address, instance.port))
+    return found
 
-    def __init__(self, service: Service, ambiguous: frozenset[str], takers: Sequence[Report]) -> None:
-        self._service = service
-        self._ambiguous = ambiguous
-        self._takers = takers
-        self._results = Results()
 
-    def of(self, rows: Sequence[Registration], allocations: Sequence[Allocation | None]) -> Located:
-        self._results.next_round()
-        found = Located(tags_of(rows), min((allocation.job_index for allocation in allocations if allocation), default=0))
-        for row, allocation in zip(rows, allocations, strict=True):
-            match self._results.of(row, _Locator._one, self, row, allocation):
-                case SourceProblem() as problem:
-                    found.refused.append(problem)
-                case Instance() as instance:
-                    found.instances.append(instance)
-                    for tag in row.tags:
-                        found.endpoints.setdefault(tag, set()).add((instance.address, instance.port))
-        return found
-
-    def _one(self, row: Registration, allocation: Allocation | None) -> Instance | SourceProblem | None:
-        if allocation and is_starting(allocation):
-            return None
-        endpoint = locate(row, allocation, self._ambiguous, self._takers)
-        if isinstance(endpoint, str):
-            return SourceProblem(_where(self._service, row), endpoint)
-        return instance_at(self._service, row, endpoint)
+def _instance(
+    service: Service, row: Registration, allocation: Allocation | None, is_ambiguous: bool, takers: Sequence[Report]
+) -> Instance | SourceProblem | None:
+    if allocation and is_starting(allocation):
+        return None
+    endpoint = locate(row, allocation, [row.address] if is_ambiguous else [], takers)
+    if isinstance(endpoint, str):
+        return SourceProblem(_where(service, row), endpoint)
+    return instance_at(service, row, endpoint)
 
 
 def tags_of(rows: Sequence[Registration]) -> frozenset[str]:
