@@ -20,7 +20,7 @@ class Results:
 
     def of[*Arguments, T](self, key: Hashable, make: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Return ``make(*arguments)``, from the last round if the arguments were equal then. They must not be changed later."""
-        known = self._before.get((make, key))
+        known = self._before.pop((make, key), None)  # the old arguments may be large
         result: T = known[1] if known is not None and known[0] == arguments else make(*arguments)
         self._used[make, key] = arguments, result  # the new arguments are more likely to be the next ones by identity
         return result

@@ -6,14 +6,21 @@ from contextlib import contextmanager
 
 import pytest
 
+from pyminuteman.sources.docker.vips import ContainerVIPs
 from pyminuteman.sources.document import parse_vip_with
 from pyminuteman.sources.instances import Instance
+from pyminuteman.sources.mesos.marathon_state import MarathonState
+from pyminuteman.sources.mesos.state import MesosState
+from pyminuteman.sources.mesos.vips import vips_of
 from pyminuteman.sources.nomad.answers import Allocation, Registration, Report, Service
 from pyminuteman.sources.nomad.services import Services
 from pyminuteman.sources.results import Results
 from pyminuteman.sources.tagged_services import assemble
 from pyminuteman.vips.model import Backend
+from tests.support.sources import marathon_apps
+from tests.support.sources.docker_containers import HERE, container
 from tests.support.sources.random_registries import consul_history, nomad_history
+from tests.support.sources.random_tasks import docker_history, marathon_history, mesos_history
 
 
 def built(instances, last, results=None):
@@ -64,6 +71,87 @@ def test_changes_in_nomad_leave_no_cycles():
     with without_cycles():
         for now in nomad_history(0, services):
             services.state(now)
+
+
+def docker_states(seed, *, keeps):
+    vips = ContainerVIPs()
+    for containers, host_network, lists_unhealthy in docker_history(seed):
+        vips.lists_unhealthy = lists_unhealthy
+        if not keeps:
+            vips._results = Results()
+        yield vips.state(containers, host_network), vips.starts
+
+
+def mesos_states(seed, *, keeps):
+    memory, (read, made) = None, (Results(), Results()) if keeps else (None, None)
+    for now, document in enumerate(mesos_history(seed)):
+        state = MesosState.of_state(document, before=memory, results=read)
+        yield vips_of(state.tasks(2 * now), results=made)
+        memory = state.remember()
+
+
+def marathon_states(seed, *, keeps):
+    memory, (read, made) = None, (Results(), Results()) if keeps else (None, None)
+    for now, (document, addresses) in enumerate(marathon_history(seed)):
+        state = MarathonState(document, framework="marathon", before=memory, results=read)
+        tasks = state.tasks(addresses, now)
+        yield vips_of(tasks, results=made)
+        memory = state.memory(tasks)
+
+
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("states", [docker_states, mesos_states, marathon_states])
+def test_kept_results_of_containers_and_tasks_equal_fresh_ones(states, seed):
+    assert list(states(seed, keeps=True)) == list(states(seed, keeps=False))
+
+
+@pytest.mark.parametrize("states", [docker_states, mesos_states, marathon_states])
+def test_changes_of_containers_and_tasks_leave_no_cycles(states):
+    with without_cycles():
+        assert list(states(0, keeps=True))
+
+
+def test_a_change_in_docker_builds_only_its_own_vip():
+    vips = ContainerVIPs()
+    one, two = (container(str(number), {"minuteman.vip": f"tcp://198.18.1.{number}:80"}) for number in (1, 2))
+    vips.state([one], HERE)
+    (first,), (same, _) = vips.state([one], HERE).vips, vips.state([one, two], HERE).vips
+    assert same is first
+
+
+def test_a_change_in_marathon_builds_only_the_new_task():
+    read, made = Results(), Results()
+
+    def build(*ports):
+        tasks = [marathon_apps.task(id=str(port), ports=[port]) for port in ports]
+        web = marathon_apps.app(*tasks, portDefinitions=[marathon_apps.definition("198.18.1.2:80")])
+        other = marathon_apps.app(id="/other", portDefinitions=[marathon_apps.definition("198.18.1.1:80")])
+        tasks = MarathonState({"apps": [other, web]}, framework="marathon", results=read).tasks({})
+        return tasks, vips_of(tasks, results=made).vips
+
+    (tasks, (other, web)), (new_tasks, (same_other, new_web)) = build(1, 2), build(2, 3)
+    assert new_tasks[0] is tasks[1]
+    assert same_other is other
+    assert [backend.port for backend in new_web.backends] == [2, 3]
+    assert new_web.backends[0] is web.backends[1]
+
+
+@pytest.mark.parametrize(("depth", "is_kept"), [(1, True), (3000, False)])
+def test_a_polled_task_is_read_once_unless_it_is_too_deep_to_be_recognised(depth, is_kept):
+    results, nested = Results(), []
+    for _ in range(depth):
+        nested = [nested]
+
+    def read(memory):
+        task = {"id": "1", "framework_id": "F", "slave_id": "S", "state": "TASK_RUNNING", "data": nested}
+        document = {"pid": "slave(1)@10.0.0.1:5051", "id": "S", "frameworks": [{"id": "F", "name": "first", "tasks": [task]}]}
+        state = MesosState.of_state(document, before=memory, results=results)
+        return state.tasks(), state.remember()
+
+    (first,), memory = read(None)
+    (second,), _ = read(memory)
+    assert second == first
+    assert (second is first) == is_kept
 
 
 def test_a_vip_in_use_does_not_stand_in_for_one_whose_backends_only_print_alike():

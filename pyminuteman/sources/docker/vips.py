@@ -14,6 +14,7 @@
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Final, NamedTuple
@@ -26,12 +27,13 @@ from pyminuteman.parsing.fields import short
 from pyminuteman.parsing.ipvs_words import PROTOCOLS
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.docker.containers import Binding, Container, Phase, PortKey
-from pyminuteman.sources.docker.labels import LabelGroup, Listen, read_labels, shown
+from pyminuteman.sources.docker.labels import ContainerLabels, LabelGroup, Listen, read_labels, shown
 from pyminuteman.sources.document import parse_vip_with, plain_without_backends
 from pyminuteman.sources.labels import LabelPlace
 from pyminuteman.sources.lenient_json import port as port_number
+from pyminuteman.sources.results import Results
 from pyminuteman.sources.tags import setting, shown_value, unexpected, wrong_settings
-from pyminuteman.vips.model import VIP, Backend, BackendKey, ContainerKey, VIPKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, ContainerKey, VIPKey, VIPSettings
 
 Row = Mapping[str, object]
 """A backend in document form."""
@@ -110,11 +112,14 @@ class ContainerVIPs:
         self.starts: Mapping[tuple[object, object], Start] = {}
         """By the address and port of each backend, as of the last state."""
         self._last_valid: dict[LabelPlace, str] = {}
+        self._results = Results()
 
     def state(
         self, containers: Iterable[Container], host_network: HostNetwork, problems: Iterable[SourceProblem] = ()
     ) -> SourceState:
-        claims = _Claims(host_network, self._last_valid, problems, lists_unhealthy=self.lists_unhealthy)
+        self._results.next_round()
+        host_network = self._results.of(None, copy, host_network)  # while it stays one object, it is quick to compare
+        claims = _Claims(host_network, self._last_valid, problems, self._results, lists_unhealthy=self.lists_unhealthy)
         for container in sorted(
             containers, key=lambda container: (not container.has_connections, container.name, container.id)
         ):
@@ -123,7 +128,7 @@ class ContainerVIPs:
         before = [(place, value) for place, value in self._last_valid.items() if place not in claims.valid]
         self._last_valid = dict([*before, *claims.valid.items()][-_LABELS_KEPT:])
         self.starts = claims.starts
-        self.last = claims.settle({vip.key: vip for vip in self.last.vips})
+        self.last = claims.settle({vip.key: vip.settings for vip in self.last.vips})
         return self.last
 
 
@@ -133,12 +138,14 @@ class _Claims:
         host_network: HostNetwork,
         last: Mapping[LabelPlace, str],
         problems: Iterable[SourceProblem],
+        results: Results,
         *,
         lists_unhealthy: bool,
     ) -> None:
         self._host_network = host_network
         self._lists_unhealthy = lists_unhealthy
         self._last = last
+        self._results = results
         self._claims: dict[VIPKey, _Claim] = {}
         self._problems = list(problems)
         self._unknown: set[VIPKey | None] = set()
@@ -153,37 +160,18 @@ class _Claims:
             self._unknown.add(None)
 
     def _add(self, container: Container) -> None:
-        read = read_labels(container.name, container.labels, self._last)
+        read = self._results.of(container.id, _labels_alone, container.name, container.labels)
+        if read.problems:  # only an invalid label needs its last valid value
+            read = read_labels(container.name, container.labels, self._last)
         self.valid.update(read.valid)
-        if container.phase is not Phase.ENDED:  # a stopped container's errors are left to its replacement
-            self._problems += [SourceProblem(_where(container, key), reason) for key, reason in read.problems]
-            self._unknown |= {None} if read.is_unclear else set()
-        for group in read.groups:
-            for listen in group.listens:
-                self._add_listen(container, group, listen)
+        wishes = self._results.of(container.id, _Wishes, container, read, self._host_network, self._lists_unhealthy)
+        self._problems += wishes.problems
+        self._unknown |= wishes.unknown
+        for wish in wishes.vips:
+            self._claim(container, wish)
 
-    def _add_listen(self, container: Container, group: LabelGroup, listen: Listen) -> None:
-        key = None  # unknown so far if it depends on the container's port
-        if listen.protocol is not None and listen.port is not None:
-            key = VIPKey(listen.protocol, listen.host, listen.port)
-        if container.phase is Phase.UNREAD:
-            self._unknown.add(key)
-            return
-        rows: list[Row] = []
-        number = 0
-        try:
-            protocol, number = container_port(container, group.port, listen, self._host_network)
-            key = key or VIPKey(protocol, listen.host, listen.port or number)
-            rows = backends(container, (protocol, number), key, self._host_network) if container.has_connections else rows
-        except SourceError as error:
-            if container.has_connections:
-                self._problems.append(SourceProblem(_where(container, f"{group.prefix}port"), str(error)))
-                self._unknown.add(key)
-                return
-        if key is not None:
-            self._claim(container, group, key, rows, number)
-
-    def _claim(self, container: Container, group: LabelGroup, key: VIPKey, rows: Sequence[Row], number: int) -> None:
+    def _claim(self, container: Container, wish: _Wish) -> None:
+        key, group = wish.key, wish.group
         # Stopped containers sort last, and configure only VIPs that no other container claims.
         may_configure = container.has_connections or key not in self._claims
         claim = self._claims.setdefault(key, _Claim())
@@ -196,48 +184,114 @@ class _Claims:
                     f"using {short(shown_value(name, winner))} from {who}"
                 )
                 self._problems.append(SourceProblem(where, reason))
-        for row in rows:
+        for row in wish.rows:
             at = row["address"], row["port"]
             # An old container and its replacement may share an endpoint: the one that takes connections wins.
             if container.takes_connections or at not in claim.rows:
-                has_weight = container.takes_connections or self._is_last_resort(container)
-                weight: object = (group.weight or 1) if has_weight else 0
-                self.starts[at] = Start(container.started_at, _ipv4_inside(container, number, self._host_network))
-                claim.rows[at] = f"container {container.name}", {**row, "weight": weight, "backup": group.backup or None}
-                claim.containers[at] = container, number
+                self.starts[at] = wish.start
+                claim.rows[at] = f"container {container.name}", row
+                claim.containers[at] = container, wish.number
 
-    def _is_last_resort(self, container: Container) -> bool:
-        return self._lists_unhealthy and container.is_unhealthy and not container.has_never_passed
-
-    def settle(self, before: Mapping[VIPKey, VIP]) -> SourceState:
+    def settle(self, before: Mapping[VIPKey, VIPSettings]) -> SourceState:
         vips = []
         for key, claim in self._claims.items():
-            vip = None
-            try:
-                vip = self._settle(key, claim, before.get(key))
-            except SourceError as error:
-                self._problems.append(SourceProblem(str(key), str(error)))
-            except Exception as error:  # noqa: BLE001 - reported; the other VIPs go on
-                self._problems.append(SourceProblem(str(key), unexpected(error)))
-            if vip is None:
+            built = self._results.of(key, _Built, key, claim, before.get(key), self._host_network, self._lists_unhealthy)
+            self._problems += built.problems
+            if built.vip is None:
                 self._unknown.add(key)
             else:
-                vips.append(vip)
+                vips.append(built.vip)
         return SourceState.of(vips, dict.fromkeys(self._problems), self._unknown)
 
-    def _settle(self, key: VIPKey, claim: _Claim, before: VIP | None) -> VIP | None:
+
+def _labels_alone(name: str, labels: Iterable[tuple[str, str]]) -> ContainerLabels:
+    return read_labels(name, labels, {})
+
+
+def _is_last_resort(container: Container, lists_unhealthy: bool) -> bool:
+    return lists_unhealthy and container.is_unhealthy and not container.has_never_passed
+
+
+class _Wish(NamedTuple):
+    """What one container adds to one VIP. ``number`` is the port inside it."""
+
+    key: VIPKey
+    group: LabelGroup
+    rows: Sequence[Row]
+    number: int
+    start: Start
+
+
+class _Wishes:
+    """What one container asks for, whatever other containers do."""
+
+    def __init__(self, container: Container, read: ContainerLabels, host_network: HostNetwork, lists_unhealthy: bool) -> None:
+        self._host_network = host_network
+        self._has_weight = container.takes_connections or _is_last_resort(container, lists_unhealthy)
+        self.vips: list[_Wish] = []
+        self.problems: list[SourceProblem] = []
+        self.unknown: set[VIPKey | None] = set()
+        if container.phase is not Phase.ENDED:  # a stopped container's errors are left to its replacement
+            self.problems += [SourceProblem(_where(container, key), reason) for key, reason in read.problems]
+            self.unknown |= {None} if read.is_unclear else set()
+        for group in read.groups:
+            for listen in group.listens:
+                self._add_listen(container, group, listen)
+
+    def _add_listen(self, container: Container, group: LabelGroup, listen: Listen) -> None:
+        key = None  # unknown so far if it depends on the container's port
+        if listen.protocol is not None and listen.port is not None:
+            key = VIPKey(listen.protocol, listen.host, listen.port)
+        if container.phase is Phase.UNREAD:
+            self.unknown.add(key)
+            return
+        rows: list[Row] = []
+        number = 0
+        try:
+            protocol, number = container_port(container, group.port, listen, self._host_network)
+            key = key or VIPKey(protocol, listen.host, listen.port or number)
+            rows = backends(container, (protocol, number), key, self._host_network) if container.has_connections else rows
+        except SourceError as error:
+            if container.has_connections:
+                self.problems.append(SourceProblem(_where(container, f"{group.prefix}port"), str(error)))
+                self.unknown.add(key)
+                return
+        if key is not None:
+            own = {"weight": (group.weight or 1) if self._has_weight else 0, "backup": group.backup or None}
+            start = Start(container.started_at, _ipv4_inside(container, number, self._host_network))
+            self.vips.append(_Wish(key, group, [{**row, **own} for row in rows], number, start))
+
+
+class _Built:
+    """One VIP, or None if it is unknown, and its problems. ``before`` has its previous settings."""
+
+    def __init__(
+        self, key: VIPKey, claim: _Claim, before: VIPSettings | None, host_network: HostNetwork, lists_unhealthy: bool
+    ) -> None:
+        self._host_network = host_network
+        self._lists_unhealthy = lists_unhealthy
+        self.vip: VIP | None = None
+        self.problems: list[SourceProblem] = []
+        try:
+            self.vip = self._settle(key, claim, before)
+        except SourceError as error:
+            self.problems.append(SourceProblem(str(key), str(error)))
+        except Exception as error:  # noqa: BLE001 - reported; the other VIPs go on
+            self.problems.append(SourceProblem(str(key), unexpected(error)))
+
+    def _settle(self, key: VIPKey, claim: _Claim, before: VIPSettings | None) -> VIP | None:
         document = plain_without_backends(VIP(key))
         settings = {name: value for name, (value, _) in claim.settings.items()}
         if wrong := wrong_settings(document, settings):
             outcome = f"the settings of {key} stay as they were" if before else f"{key} is left unchanged"
             for name, reason in wrong.items():
-                self._problems.append(SourceProblem(claim.settings[name][1], f"{reason}; until it is fixed, {outcome}"))
+                self.problems.append(SourceProblem(claim.settings[name][1], f"{reason}; until it is fixed, {outcome}"))
             if before is None:
                 return None
-            document = plain_without_backends(before)
+            document = plain_without_backends(VIP(key, settings=before))
         else:
             document |= {name: setting(name, value) for name, value in settings.items()}
-        vip = parse_vip_with(document, list(claim.rows.values()), self._problems)
+        vip = parse_vip_with(document, list(claim.rows.values()), self.problems)
         return vip.with_backends(
             self._marked(vip, backend, *claim.containers[backend.address, backend.port]) for backend in vip.backends
         )
@@ -245,7 +299,8 @@ class _Claims:
     def _marked(self, vip: VIP, backend: Backend, container: Container, number: int) -> Backend:
         """Add what no document can say: which container it is, whether that can serve, and where the port of its check is."""
         host = next(iter(self._host_network.hosts), "")
-        is_unready = not container.takes_connections and not self._is_last_resort(container)
+        is_last_resort = _is_last_resort(container, self._lists_unhealthy)
+        is_unready = not container.takes_connections and not is_last_resort
         backend = replace(
             backend,
             container=_container_key(host, number, container),
@@ -254,7 +309,7 @@ class _Claims:
         )
         if container.phase is not Phase.RUNNING:
             backend = replace(backend, is_halted=True)
-        if self._is_last_resort(container):
+        if is_last_resort:
             backend = replace(backend, is_halted=True, backup=True)
         if _has_address(container, backend.address):
             return backend
@@ -268,7 +323,7 @@ class _Claims:
                     "this container is checked from outside: "
                     f"publish the check's port as -p {check.port}:{check.port}, or omit that port"
                 )
-                self._problems.append(SourceProblem(_where(container, "check"), reason))
+                self.problems.append(SourceProblem(_where(container, "check"), reason))
         # Also without a check of the VIP's own: the default check, which a source does not know, may have a port.
         return replace(backend, container_address=inside[0] if inside else "", published_ports=published)
 

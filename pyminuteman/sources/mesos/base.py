@@ -21,6 +21,7 @@ from pyminuteman.sources.mesos.servers import Servers
 from pyminuteman.sources.mesos.tasks import Task, TaskMemory, TaskPhase
 from pyminuteman.sources.mesos.vips import vips_of
 from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.results import Results
 from pyminuteman.vips.model import VIPSettings
 
 _log = logging.getLogger("pyminuteman.sources")
@@ -97,6 +98,9 @@ class TaskSource[OptionsT: TaskSourceOptions](ABC):
         self.roster = Roster()
         self.name_context = ThisHost()
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
+        self._read_tasks = Results()
+        """What the last whole answer has said of each task."""
+        self._built = Results()
         self._warned: frozenset[SourceProblem] = frozenset()
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
@@ -107,8 +111,10 @@ class TaskSource[OptionsT: TaskSourceOptions](ABC):
 
     async def _build_state(self, tasks: list[Task], unresolved: Iterable[str]) -> SourceState:
         options = self.options
-        tasks = [task for task in tasks if options.agent in {"", task.agent}]
-        result = await trio.to_thread.run_sync(partial(vips_of, tasks, ipv6=options.ipv6, settings=options.settings))
+        if options.agent:
+            tasks = [task for task in tasks if task.agent == options.agent]
+        build = partial(vips_of, tasks, ipv6=options.ipv6, settings=options.settings, results=self._built)
+        result = await trio.to_thread.run_sync(build)
         count = sum(task.phase is not TaskPhase.LEAVING for task in tasks)
         self.status.counters.update(tasks=count, warnings=len(result.warnings))
         for warning in result.warnings:

@@ -13,10 +13,12 @@ Source: Marathon's REST API (``/v2/apps``) and its documents "Ports" and "Networ
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from functools import cached_property
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
 from pyminuteman.ipvs.service import Protocol
@@ -37,6 +39,7 @@ from pyminuteman.sources.mesos.tasks import (
     runtime_of,
     task_phase,
 )
+from pyminuteman.sources.results import Results
 from pyminuteman.vips.labels import InvalidLabelError, LabelProblem, LabelVIP, TaskVIP, parse_protocol
 
 _PORTS_MAX: Final = 1000
@@ -74,6 +77,29 @@ class _App:
     problems: tuple[LabelProblem, ...]
 
 
+class _Row(NamedTuple):
+    """The fields of a task that are read, as Marathon has written them. The others change with each health check."""
+
+    ports: object
+    addresses: object
+    state: object
+    version: object
+    started_at: object
+    staged_at: object
+
+
+_ROW_FIELDS: Final = ("ports", "ipAddresses", "state", "version", "startedAt", "stagedAt")
+
+
+@dataclass(slots=True)
+class _Record:
+    description: TaskDescription
+    status: TaskStatus
+    phase: TaskPhase
+    task: Task | None = None
+    """The cached result."""
+
+
 class MarathonState:
     """Apps and their tasks.
 
@@ -82,24 +108,36 @@ class MarathonState:
         framework: Marathon's framework name in Mesos, which scopes named VIPs.
         legacy: Whether labels are read by Minuteman's rules.
         before: The :meth:`memory` of the previous response.
+        results: What was read from the previous response.
 
     Raises:
         SourceError: The document is malformed or has too many tasks.
     """
 
-    def __init__(self, document: object, *, framework: str, legacy: bool = False, before: TaskMemory | None = None) -> None:
+    def __init__(
+        self,
+        document: object,
+        *,
+        framework: str,
+        legacy: bool = False,
+        before: TaskMemory | None = None,
+        results: Results | None = None,
+    ) -> None:
         apps = table(document).get("apps")
         if not isinstance(apps, list):
             raise SourceError("the answer is not a list of Marathon apps: expected an object with apps")
         self._framework = framework
         self._before = TaskMemory() if before is None else before
         self._labels: dict[LabelPlace, str] = {}
-        self._tasks: list[tuple[str, TaskDescription, TaskStatus, TaskPhase]] = []
+        self._results = results or Results()
+        self._results.next_round()
+        self._tasks: list[_Record] = []
         self.odd = 0
         """The number of tasks skipped for lack of an id or host."""
         for row in rows(apps):
             reader = LabelReader((framework, text(row.get("id"))), self._before.labels, legacy=legacy)
             app = _app(row, reader)
+            app = self._results.of(app.name, copy, app)  # an unchanged app stays one object, which is quick to compare
             self._labels.update(reader.valid)
             for task in rows(row.get("tasks")):
                 self._add(app, task)
@@ -111,35 +149,19 @@ class MarathonState:
             return
         if len(self._tasks) >= TASKS_MAX:
             raise SourceError(f"more than {TASKS_MAX} tasks")
-        numbers = _numbers(task.get("ports"))
-        ports, problems = _task_ports(app, numbers)
-        description = TaskDescription(
-            TaskKey(self._framework, name),
-            app.name,
-            host,
-            app.runtime,
-            app.on_host_network,
-            app.health_checks > 0,
-            ports,
-            (),
-            tuple((number, number) for number in numbers if number is not None),
-            app.labels,
-            (*app.problems, *problems),
-            app.has_own_address,
-            app.first_result_seconds,
-        )
-        reported = [address(row.get("ipAddress")) for row in rows(task.get("ipAddresses"))]
-        addresses = tuple(dict.fromkeys(entry for entry in reported if entry is not None))
-        status = TaskStatus(0.0, _healthy(task, app.health_checks), addresses, running_since=_running_since(task, app))
-        before = self._before.statuses.get(description.key)
-        if before is not None:
-            status = (before if app.health_checks else replace(before, healthy=None)).followed_by(status)
-        self._tasks.append((host, description, status, _phase(task)))
+        key, row = TaskKey(self._framework, name), _Row._make(map(task.get, _ROW_FIELDS))
+        health = _healthy(task, app.health_checks), self._before.statuses.get(key)
+        self._tasks.append(self._results.of(name, _record, key, host, app, row, health))
+
+    @cached_property
+    def _hosts(self) -> dict[str, str | None]:
+        """The agents, each with its address if it is written as one."""
+        return {host: address(host) for host in {record.description.agent_id for record in self._tasks}}
 
     @property
     def unresolved(self) -> set[str]:
         """Agent hostnames that need resolving."""
-        return {host for host, *_ in self._tasks if address(host) is None}
+        return {host for host, known in self._hosts.items() if known is None}
 
     def tasks(self, addresses: Mapping[str, str], now: float = -inf) -> list[Task]:
         """Return the tasks whose agent's address is known, sorted by id.
@@ -147,27 +169,57 @@ class MarathonState:
         ``addresses`` is keyed by hostname. ``now`` is Unix time; by default every task counts as new.
         """
         tasks = []
-        for host, description, status, phase in self._tasks:
-            agent = address(host) or addresses.get(host)
-            if agent is not None:
-                tasks.append(resolve(description, status, phase, self._framework, agent, now))
+        for record in self._tasks:
+            host = record.description.agent_id
+            agent = self._hosts[host] or addresses.get(host)
+            if agent is None:
+                continue
+            task = record.task
+            if task is None or task.agent != agent or task.has_waited(now):
+                task = record.task = resolve(record.description, record.status, record.phase, self._framework, agent, now)
+            tasks.append(task)
         return sorted(tasks, key=lambda task: task.key)
 
     def memory(self, tasks: Iterable[Task]) -> TaskMemory:
         """Return the state to carry over to the next response, given the result of :meth:`tasks`."""
-        working = {task.key for task in tasks if task.weight}
-        return TaskMemory(
-            {
-                # A task that served without a health check keeps serving when one is added.
-                description.key: replace(status, healthy=True) if description.key in working else status
-                for _, description, status, _ in self._tasks
-            },
-            self._labels,
-        )
+        statuses = {record.description.key: record.status for record in self._tasks}
+        for task in tasks:
+            # A task that served without a health check keeps serving when one is added.
+            if not statuses[task.key].healthy and task.weight:
+                statuses[task.key] = replace(statuses[task.key], healthy=True)
+        return TaskMemory(statuses, self._labels)
 
     def __len__(self) -> int:
         """The number of tasks, including those whose agent is unresolved."""
         return len(self._tasks)
+
+
+def _record(key: TaskKey, host: str, app: _App, row: _Row, health: tuple[bool | None, TaskStatus | None]) -> _Record:
+    """``health`` has the result of its checks, and its previous status."""
+    healthy, before = health
+    numbers = _numbers(row.ports)
+    ports, problems = _task_ports(app, numbers)
+    description = TaskDescription(
+        key,
+        app.name,
+        host,
+        app.runtime,
+        app.on_host_network,
+        app.health_checks > 0,
+        ports,
+        (),
+        tuple((number, number) for number in numbers if number is not None),
+        app.labels,
+        (*app.problems, *problems),
+        app.has_own_address,
+        app.first_result_seconds,
+    )
+    reported = [address(entry.get("ipAddress")) for entry in rows(row.addresses)]
+    addresses = tuple(dict.fromkeys(entry for entry in reported if entry is not None))
+    status = TaskStatus(0.0, healthy, addresses, running_since=_running_since(row, app))
+    if before is not None:
+        status = (before if app.health_checks else replace(before, healthy=None)).followed_by(status)
+    return _Record(description, status, _phase(row))
 
 
 def status_update(data: str, framework: str) -> tuple[TaskKey, TaskPhase]:
@@ -194,11 +246,11 @@ def _verdict(result: Mapping[str, Any]) -> Verdict:
     return Verdict.of(None if alive is None else alive is True)
 
 
-def _running_since(task: Mapping[str, Any], app: _App) -> float:
-    version = _seconds(task.get("version"))
+def _running_since(row: _Row, app: _App) -> float:
+    version = _seconds(row.version)
     if version is not None and version < app.changed_at:
         return -inf  # an old version may have no health check at all
-    times = (_seconds(task.get(name)) for name in ("startedAt", "stagedAt"))
+    times = map(_seconds, (row.started_at, row.staged_at))
     return next((seconds for seconds in times if seconds is not None), inf)
 
 
@@ -211,11 +263,11 @@ def _seconds(value: object) -> float | None:
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 
 
-def _phase(task: Mapping[str, Any]) -> TaskPhase:
-    state = text(task.get("state"))
+def _phase(row: _Row) -> TaskPhase:
+    state = text(row.state)
     if state:
         return task_phase(state)
-    return TaskPhase.RUNNING if text(task.get("startedAt")) else TaskPhase.PREPARING  # before Marathon 1.2
+    return TaskPhase.RUNNING if text(row.started_at) else TaskPhase.PREPARING  # before Marathon 1.2
 
 
 def _numbers(value: object) -> list[int | None]:

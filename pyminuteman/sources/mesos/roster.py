@@ -11,6 +11,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum
+from itertools import chain
 from math import inf
 from typing import Final
 
@@ -46,10 +47,9 @@ class Roster:
         self.tasks = {task.key: task for task in listed if task.is_present}
         self.awaited, self.missing = set(), {}
         self._leaving = [(task, until) for task, until in self._leaving if now < until]
-        known = [task for task in listed if task.phase is not TaskPhase.UNREACHABLE]
-        not_running = {task.key for task in known if not task.is_present}
+        not_running = {task.key for task in listed if not task.is_present and task.phase is not TaskPhase.UNREACHABLE}
         unlisted = [task for key, task in (missing | before).items() if key not in self.tasks]
-        taken = {port for task in known if not task.phase.is_over for port in _ports(task)} if unlisted else set()
+        taken = _ports_in_use(listed, unlisted)
         for task in unlisted:
             has_ended = task.key in not_running or not taken.isdisjoint(_ports(task))
             fate = Fate.ENDED if has_ended else fate_of(task)
@@ -67,6 +67,15 @@ class Roster:
     def due(self) -> float:
         """When the next ended task leaves; infinity if there is none."""
         return min((until for _, until in self._leaving), default=inf)
+
+
+def _ports_in_use(listed: Sequence[Task], unlisted: Sequence[Task]) -> set[tuple[str, int]]:
+    """The ports of the listed tasks that share an address with an unlisted one."""
+    addresses = {address for address, _ in chain.from_iterable(map(_ports, unlisted))}
+    if not addresses:
+        return set()
+    near = [task for task in listed if task.agent in addresses or not addresses.isdisjoint(task.addresses)]
+    return set(chain.from_iterable(_ports(task) for task in near if not task.phase.is_over))
 
 
 def _ports(task: Task) -> Iterator[tuple[str, int]]:
