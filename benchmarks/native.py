@@ -20,6 +20,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -118,7 +119,7 @@ def peer(name: str, repeat: int, mode: str = "--noop") -> float:
     runs = [
         subprocess.run(
             [sys.executable, "-m", f"peers.{name}", mode, str(count)],
-            cwd=HERE, env=environment, capture_output=True, text=True, check=True,
+            cwd=HERE, env=environment, stdout=subprocess.PIPE, text=True, check=True,
         )
         for _ in range(repeat)
     ]  # fmt: skip
@@ -144,6 +145,9 @@ def main() -> int:
     parser.add_argument("--repeat", type=int, default=15, help="repetitions (default %(default)s)")
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table")
     options = parser.parse_args()
+    if missing := [name for name in CHANGES if find_spec(name) is None]:  # they come last, when all else has been timed
+        print(f"{' and '.join(missing)} must be installed first: run tools/install.sh bench", file=sys.stderr)
+        return 1
     if options.limit:
         data = measure(options.limit, options.repeat)
     else:
