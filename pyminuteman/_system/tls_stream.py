@@ -8,15 +8,15 @@ import trio
 
 
 @contextmanager
-def secured(stream: trio.SocketStream, context: ssl.SSLContext | None, server_name: str | None) -> Iterator[trio.abc.Stream]:
-    """The stream with TLS, or as it is without a context. Without a server's name, this side is the server.
+def secured(stream: trio.SocketStream, context: ssl.SSLContext | None) -> Iterator[trio.abc.Stream]:
+    """A server's stream with TLS, or as it is without a context.
 
     The result cannot be used after the block. The caller closes the socket.
     """
     if context is None:
         yield stream
         return
-    tls = trio.SSLStream(stream, context, server_hostname=server_name, server_side=server_name is None, https_compatible=True)
+    tls = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
     try:
         yield tls
     finally:

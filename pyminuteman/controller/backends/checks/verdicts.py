@@ -283,21 +283,17 @@ class Verdicts:
 
     def stored_defaults(self, passes: Iterable[str]) -> dict[str, bytes]:
         """What this node has published of some default checks. Each is given by the key that its pass has."""
-        wanted = set(passes)
-        if self._store is None or not wanted:
+        backends = [key.removeprefix(GOOD) for key in passes]
+        if self._store is None or not backends:
             return {}
         own = self._store.own()
-        failures = {key: own[key] for key in own if key.startswith(_FAILURES) and _as_pass(key) in wanted}
-        return failures | {key: own[key] for key in own if key in wanted}
+        keys = (prefix + backend for prefix in (*_FAILURES, GOOD) for backend in backends)
+        return {key: own[key] for key in keys if key in own}
 
 
 def entry_of_failure(backend: BackendKey, target: Target, health: Health, *, is_here: bool) -> tuple[str, bytes]:
     """The entry which says that a default check fails. ``is_here``: whether the backend is on this node's host."""
     return f"{UNHEALTHY if is_here else BAD}{backend}", encode(_name(target) + health.reason)
-
-
-def _as_pass(failure: str) -> str:
-    return GOOD + failure.removeprefix(UNHEALTHY).removeprefix(BAD)
 
 
 def reports(checks: CheckDecision) -> dict[BackendTarget, str | None]:
