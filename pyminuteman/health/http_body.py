@@ -4,8 +4,8 @@ import re
 from typing import Final
 
 END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
-_CHUNKED: Final = re.compile(rb"\ntransfer-encoding:[^\n]*chunked", re.IGNORECASE)
-_LENGTH: Final = re.compile(rb"\ncontent-length:[ \t]*0*([0-9]{1,18})", re.IGNORECASE)
+_CHUNKED: Final = re.compile(rb"\ntransfer-encoding:[^\n]*chunked")
+_LENGTH: Final = re.compile(rb"\ncontent-length:[ \t]*0*([0-9]{1,18})")
 _CHUNK_SIZE: Final = re.compile(rb"(?:\r?\n)?([0-9a-fA-F]++)[ \t]*+(?:;[^\n]*+|\r)?\n")
 """A size has any number of digits, and only extensions may follow it (RFC 9112, 7.1 and 7.1.1)."""
 _COMPRESSED: Final = re.compile(rb"\n(?:content|transfer)-encoding:[^\n]*?\b(gzip|deflate|compress|br|zstd)\b", re.IGNORECASE)
@@ -16,7 +16,7 @@ def body_of(answer: bytes | bytearray) -> tuple[bytes, bool]:
     end = END_OF_HEAD.search(answer)
     if end is None:
         return b"", False
-    head, at = answer[: end.start()], end.end()
+    head, at = answer[: end.start()].lower(), end.end()  # a search that ignores case takes several times as long
     if _CHUNKED.search(head):
         body = bytearray()
         while line := _CHUNK_SIZE.match(answer, at):
@@ -26,7 +26,8 @@ def body_of(answer: bytes | bytearray) -> tuple[bytes, bool]:
             body += answer[line.end() : at]
         return bytes(body), False
     if length := _LENGTH.search(head):
-        return bytes(answer[at : at + int(length[1])]), len(answer) >= at + int(length[1])
+        last = at + int(length[1])
+        return bytes(answer[at:last]), len(answer) >= last
     return bytes(answer[at:]), False
 
 
