@@ -31,6 +31,8 @@ Data = dict[str, Any]
 
 
 class Row(NamedTuple):
+    meaning: str
+    """What a user notices of it."""
     question: str
     """A link to `#` in it will lead to the page of results."""
     ours: str
@@ -52,7 +54,7 @@ def table_rows(data: Data) -> Iterator[Row]:
     estimate = {peer: reconcile.rough(value) for peer, value in reconcile.estimate(data, reconcile.IN_README).items()}
     question = f"[`IPVSTable`](#): estimated ms to {WORKLOADS[reconcile.IN_README].title}"
     others = f"plain C {estimate['limit']}, ipvsadm &ge; {estimate['ipvsadm']}, pyroute2 {estimate['pyroute2']}"
-    yield Row(question, estimate["converge"], others, data["machine"]["version"])
+    yield Row("Start-up", question, estimate["converge"], others, data["machine"]["version"])
 
 
 def traffic_rows(data: Data) -> Iterator[Row]:
@@ -60,13 +62,13 @@ def traffic_rows(data: Data) -> Iterator[Row]:
     cost = {lane: f"{datapath.cost(rounds) / 1000:,.0f}" for lane, rounds in data["samples"]["connection"].items()}
     others = ", ".join(f"{title} {cost[lane]}" for lane, title in peers.items())
     question = "[A new connection](#) with one request: thousands of instructions"
-    yield Row(question, cost[DEFAULTS], others, data["machine"]["version"])
+    yield Row("Processor time", question, cost[DEFAULTS], others, data["machine"]["version"])
 
 
 def backend_rows(data: Data) -> Iterator[Row]:
     questions = {
-        "killed": f"[One of four backends is killed](#): failed requests, at {REQUESTS_PER_SECOND} a second",
-        "frozen": "The same if it freezes with its port open",
+        "killed": ("Errors", f"[One of four backends is killed](#): failed requests, at {REQUESTS_PER_SECOND} a second"),
+        "frozen": ("Timeouts", "The same if it freezes with its port open"),
     }
     for name in failures.IN_README:
         run = data["scenarios"][name]
@@ -75,7 +77,7 @@ def backend_rows(data: Data) -> Iterator[Row]:
         if lost["rr"] != ours:
             ours += f", or {lost['rr']} with round robin"
         others = f"HAProxy {lost['haproxy']}, keepalived {lost['keepalived']}"
-        yield Row(questions[name], ours, others, run["balancer"]["version"])
+        yield Row(*questions[name], ours, others, run["balancer"]["version"])
 
 
 def losses(figures: Data) -> str:
@@ -92,7 +94,7 @@ def floating_rows(data: Data) -> Iterator[Row]:
     outage = {lane: rough(figures["outage_seconds"]) for lane, figures in run["lanes"].items()}
     question = "[The host with a floating address dies](#): seconds without service"
     others = f"keepalived {outage['keepalived']}, or {outage['tuned']} when tuned"
-    yield Row(question, outage["ours"], others, run["balancer"]["version"])
+    yield Row("Outage for outside clients", question, outage["ours"], others, run["balancer"]["version"])
 
 
 def dead_host_rows(data: Data) -> Iterator[Row]:
@@ -106,21 +108,24 @@ def dead_host_rows(data: Data) -> Iterator[Row]:
     for question, runs in questions.items():
         failed, count = (sum(run["answers"][key] for run in runs) for key in ("failed", "count"))
         ours = f"{rough(median(repair(runs).weightless))}; {failed:,} of {count:,} requests fail"
-        yield Row(question, ours, "not measured", data["balancer"]["version"])
+        yield Row("Slow connections", question, ours, "not measured", data["balancer"]["version"])
 
 
 def membership_rows(data: Data) -> Iterator[Row]:
     ours, serf, tuned = (membership.summary(data["peers"][name]) for name in ("minuteman", "serf", "memberlist"))
 
-    def row(question: str, cell: Callable[[membership.Summary], str], more: str = "") -> Row:
-        return Row(question, cell(ours) + more, f"serf {cell(serf)}, tuned memberlist {cell(tuned)}", membership.release(data))
+    def row(meaning: str, question: str, cell: Callable[[membership.Summary], str], more: str = "") -> Row:
+        others = f"serf {cell(serf)}, tuned memberlist {cell(tuned)}"
+        return Row(meaning, question, cell(ours) + more, others, membership.release(data))
 
     yield row(
+        "Your program's failover",
         f"[The membership alone](#), when {data['victims']} of {data['nodes']} hosts die: seconds until all declare them dead",
         lambda peer: rough(peer.down_seconds),
         f"; suspected after {rough(ours.suspected_seconds)}",
     )
     yield row(
+        "False alarms",
         f"A live host pauses for {membership.PAUSE_SECONDS:g} s: how often it is declared dead",
         lambda peer: f"{peer.fatal_pauses} of {peer.pauses}",
     )
@@ -133,8 +138,8 @@ def idle_rows(data: Data) -> Iterator[Row]:
         listed([rough(runs[lane, size]["resident_mb"]) for size in scale.IN_README])
         for lane in ("minuteman", "haproxy", "keepalived")
     )
-    question = f"[An idle balancer](#) with {sizes} backends: MB of memory"
-    yield Row(question, ours, f"HAProxy {haproxy}, keepalived {keepalived}", data["machine"]["version"])
+    question = f"[An idle balancer](#) with {sizes} backends: MB"
+    yield Row("Memory on each host", question, ours, f"HAProxy {haproxy}, keepalived {keepalived}", data["machine"]["version"])
 
 
 class Source(NamedTuple):
@@ -153,7 +158,6 @@ SOURCES = {
     "membership": Source(membership.RESULTS, membership.readme_doubts, membership_rows),
     "idle balancer": Source(scale.RESULTS, scale.readme_doubts, idle_rows),
 }
-"""By the topic that the sentence about releases names."""
 
 
 def saved() -> dict[str, Data]:
@@ -164,26 +168,25 @@ def doubts(results: Mapping[str, Data]) -> list[str]:
     found = []
     for topic, source in SOURCES.items():
         found += [f"{source.results.name}: {doubt}" for doubt in source.doubts(results[topic])]
-    return found
+    return found or _of_releases(results)
 
 
-def releases(topics: Mapping[str, Sequence[str]]) -> str:
-    """The sentence below the table, from the topics of each release."""
-    if len(topics) == 1:
-        return f"All these figures come from release {next(iter(topics))}."
-    parts = [f"{release} ({', '.join(dict.fromkeys(names))})" for release, names in sorted(topics.items())]
-    return f"These figures come from releases {listed(parts)}."
+def _of_releases(results: Mapping[str, Data]) -> list[str]:
+    """A doubt for each release, if the figures come from more than one."""
+    files: dict[str, set[str]] = {}
+    for topic, source in SOURCES.items():
+        for row in source.rows(results[topic]):
+            files.setdefault(row.release, set()).add(source.results.name)
+    return [f"{listed(sorted(names))}: from {release}" for release, names in files.items()] if len(files) > 1 else []
 
 
 def markdown(results: Mapping[str, Data]) -> str:
     lines = []
-    topics: dict[str, list[str]] = {}
     for topic, source in SOURCES.items():
         page = source.results.with_suffix(".md").relative_to(README.parent)
         for row in source.rows(results[topic]):
-            lines.append([row.question.replace("(#)", f"({page})"), row.ours, row.others])
-            topics.setdefault(row.release, []).append(topic)
-    return f"{table(['Less is better', 'pyminuteman', 'Others'], lines, align_right=False)}\n\n{releases(topics)}\n"
+            lines.append([row.meaning, row.question.replace("(#)", f"({page})"), row.ours, row.others])
+    return f"{table(['What you notice', 'Measured; less is better', 'pyminuteman', 'Others'], lines, align_right=False)}\n"
 
 
 def main(words: list[str] | None = None, readme: Path = README) -> None:

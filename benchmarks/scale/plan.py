@@ -36,7 +36,7 @@ class WebCheck(NamedTuple):
 WEB_CHECKS = {
     "http": WebCheck((2_000, 10_000)),
     "http-expect": WebCheck((2_000, 10_000), expect="ok"),
-    "https": WebCheck((200,), is_tls=True),  # the server's core could not make many more handshakes
+    "https": WebCheck((500,), is_tls=True),  # the server's core could not make many more handshakes
 }
 """By state. The other states have checks that only connect."""
 

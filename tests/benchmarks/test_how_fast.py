@@ -1,4 +1,4 @@
-"""The README's table shows the saved results, says which releases they come from, and takes no unsound run."""
+"""The README's table shows the saved results, and takes no unsound run and no mixture of releases."""
 
 import pytest
 
@@ -37,11 +37,7 @@ def test_an_unsound_run_leaves_the_readme_as_it_is(topic, readme, monkeypatch):
     assert "earlier figures" in readme.read_text()
 
 
-def test_a_single_row_from_another_release_is_admitted():
+def test_a_single_row_from_another_release_is_refused():
     results = how_fast.saved()
     results["failing backends"]["scenarios"]["frozen"]["balancer"]["version"] = "0.0.1"
-    assert "0.0.1 (failing backends)" in how_fast.markdown(results).splitlines()[-1]
-
-
-def test_figures_of_one_release_need_no_list():
-    assert how_fast.releases({"1.0": ["instructions", "membership"]}) == "All these figures come from release 1.0."
+    assert "failures.json: from 0.0.1" in how_fast.doubts(results)
