@@ -184,8 +184,8 @@ def markdown(results: Mapping[str, Data]) -> str:
     lines = []
     for topic, source in SOURCES.items():
         page = source.results.with_suffix(".md").relative_to(README.parent)
-        for row in source.rows(results[topic]):
-            lines.append([row.meaning, row.question.replace("(#)", f"({page})"), row.ours, row.others])
+        rows = source.rows(results[topic])
+        lines += [[row.meaning, row.question.replace("(#)", f"({page})"), row.ours, row.others] for row in rows]
     return f"{table(['What you notice', 'Measured; less is better', 'pyminuteman', 'Others'], lines, align_right=False)}\n"
 
 

@@ -179,6 +179,23 @@ def test_the_holders_container_behind_a_published_port_sees_the_client_with_keep
         lan.say(site.vips)
 
 
+def test_a_containers_replies_pass_a_reverse_path_filter_that_heeds_marks(site: TwoNodes) -> None:
+    """It is that of firewalld."""
+    lan = site.lan
+    chain = "type filter hook prerouting priority 10; fib saddr . mark . iif oif missing drop;"
+    wall = f"nft 'table inet wall {{ chain rp {{ {chain} }}; }}'", "nft delete table inet wall"
+    forwarding = "ipv6/conf/all/forwarding" if lan.ipv6 else "ipv4/ip_forward"
+    wanted = [f"box{site.other}-5", lan.address("far")]
+    try:
+        with published_container(site, site.other, 5), lan.changed(site.other, *wall):
+            lan.sysctl(site.other, forwarding, 1)
+            lan.say(site.vips + site.vip(CONTAINER, [place(site.server, PUBLISHED_PORT)]))
+            lan.until(lambda: lan.greeting("far", port=CONTAINER) == wanted, "it sees the client")
+    finally:
+        lan.sysctl(site.other, forwarding, 0)
+        lan.say(site.vips)
+
+
 def test_a_cut_resets_both_ends(site: TwoNodes) -> None:
     lan = site.lan
     with lan.connect("far") as client:

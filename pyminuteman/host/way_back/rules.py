@@ -1,8 +1,9 @@
 """The table ``inet minuteman_clients``, as text for nft(8). Pure.
 
 All of the host's packets pass two of its hooks, and leave them after a few cheap tests. Those come after ``mangle``, where
-other programs replace whole marks. In output they also come after IPVS, so that its packets pass only once. The table is
-apart from the others, so that 0.11.0 takes no notice of it.
+other programs replace whole marks. In output they also come after IPVS, so that its packets pass only once. In prerouting they
+come after the reverse path filters of firewalls (``fib saddr . mark . iif``), which would look a container's address up in the
+table of its marked reply, and drop that. The table is apart from the others, so that 0.11.0 takes no notice of it.
 
 **On the holder**, the first NAT chain that maps a connection wins (nf_nat_inet_fn in net/netfilter/nf_nat_core.c). So ``keep``
 maps a source to itself, just before the chain that would masquerade it. Without a daemon nobody would notice that a host has
@@ -25,7 +26,7 @@ _IP: Final = {4: "ip", 6: "ip6"}
 _TTL: Final = {4: "ip ttl", 6: "ip6 hoplimit"}
 _ICMP: Final = {4: "icmp", 6: "icmpv6"}
 _HOOKS: Final = {
-    "prerouting": "filter hook prerouting priority -140",
+    "prerouting": "filter hook prerouting priority 150",
     "output": "route hook output priority -96",
     "input": "nat hook input priority 99",
     "postrouting": "nat hook postrouting priority 99",
