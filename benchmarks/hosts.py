@@ -4,11 +4,11 @@ import json
 import re
 import subprocess
 from collections.abc import Iterable, Sequence
-from pathlib import Path
 
 from tests.support.cluster.daemon_cluster import DaemonCluster
 
 VIP_PORT = 80
+_HEADING_LINES = 2
 
 
 def configure(cluster: DaemonCluster, node: int, contacts: Iterable[int], *settings: str) -> None:
@@ -50,11 +50,10 @@ def run_on(cluster: DaemonCluster, node: int, words: Sequence[str], *, check: bo
 
 def _service(cluster: DaemonCluster, node: int, address: str, port: int = VIP_PORT) -> tuple[str | None, list[str]]:
     """The scheduler of a VIP in a host's kernel, and the lines of its backends."""
-    with cluster.namespaces.inside(node):
-        listing = Path("/proc/thread-self/net/ip_vs").read_text()
-    service = bytes(map(int, address.split("."))).hex().upper()
-    found = re.search(rf"(?m)^TCP +{service}:{port:04X} (\S+).*\n((?: +->.*\n)*)", listing)
-    return (found[1], found[2].splitlines()) if found else (None, [])
+    # A long listing of /proc/net/ip_vs can lack services while other namespaces have some too.
+    lines = run_on(cluster, node, ["ipvsadm", "-Ln", "-t", f"{address}:{port}"], check=False).splitlines()
+    service, *backends = lines[_HEADING_LINES:] or [""]
+    return (service.split()[2] if service else None), backends
 
 
 def serving(cluster: DaemonCluster, node: int, address: str, port: int = VIP_PORT) -> int:
