@@ -180,10 +180,11 @@ def test_the_holders_container_behind_a_published_port_sees_the_client_with_keep
 
 
 def test_a_containers_replies_pass_a_reverse_path_filter_that_heeds_marks(site: TwoNodes) -> None:
-    """It is that of firewalld."""
+    """It is that of firewalld. The rule before it is common on hosts with two uplinks."""
     lan = site.lan
     chain = "type filter hook prerouting priority 10; fib saddr . mark . iif oif missing drop;"
-    wall = f"nft 'table inet wall {{ chain rp {{ {chain} }}; }}'", "nft delete table inet wall"
+    restore = "type filter hook prerouting priority -150; meta mark set ct mark;"
+    wall = f"nft 'table inet wall {{ chain restore {{ {restore} }}; chain rp {{ {chain} }}; }}'", "nft delete table inet wall"
     forwarding = "ipv6/conf/all/forwarding" if lan.ipv6 else "ipv4/ip_forward"
     wanted = [f"box{site.other}-5", lan.address("far")]
     try:

@@ -1,15 +1,16 @@
 """The table ``inet minuteman_clients``, as text for nft(8). Pure.
 
-All of the host's packets pass two of its hooks, and leave them after a few cheap tests. Those come after ``mangle``, where
-other programs replace whole marks. In output they also come after IPVS, so that its packets pass only once. In prerouting they
-come after the reverse path filters of firewalls (``fib saddr . mark . iif``), which would look a container's address up in the
-table of its marked reply, and drop that. The table is apart from the others, so that 0.11.0 takes no notice of it.
+All of the host's packets pass some of its hooks, and leave them after a few cheap tests. Those come after ``mangle``, where
+other programs replace whole marks. In output they also come after IPVS, so that its packets pass only once. The table is apart
+from the others, so that 0.11.0 takes no notice of it.
 
 **On the holder**, the first NAT chain that maps a connection wins (nf_nat_inet_fn in net/netfilter/nf_nat_core.c). So ``keep``
 maps a source to itself, just before the chain that would masquerade it. Without a daemon nobody would notice that a host has
 lost its rules, so the default holds only while the daemon renews the set ``lease``.
 
 **On the server's host**, each request sets the connection's mark again, because a UDP flow outlives a move of the address.
+A reply that is forwarded gets the bit ``OURS`` only just before it is routed. A firewall's reverse path filter
+(``fib saddr . mark . iif``) would otherwise look its source up in our routing table, and drop it.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -26,7 +27,8 @@ _IP: Final = {4: "ip", 6: "ip6"}
 _TTL: Final = {4: "ip ttl", 6: "ip6 hoplimit"}
 _ICMP: Final = {4: "icmp", 6: "icmpv6"}
 _HOOKS: Final = {
-    "prerouting": "filter hook prerouting priority 150",
+    "prerouting": "filter hook prerouting priority -140",
+    "before_routing": "filter hook prerouting priority 150",
     "output": "route hook output priority -96",
     "input": "nat hook input priority 99",
     "postrouting": "nat hook postrouting priority 99",
@@ -35,6 +37,7 @@ _INNER_DEVICES: Final = ("lo", "docker*", "br-*", "veth*", "cni*", "podman*", "n
 """Those of this host's containers and machines. Other hosts may have the same addresses there."""
 _IPV6_HEADERS_BYTES: Final = 60
 """``rt mtu`` is a route's MTU without the headers of IP and TCP (get_tcpmss in net/netfilter/nft_rt.c)."""
+_NUMBER_BITS: Final = MASK & ~(OURS | IN_TRANSIT | NARROW)
 _HAS_HELPER: Final = 1 << 13
 """IPS_HELPER in include/uapi/linux/netfilter/nf_conntrack_common.h."""
 _IS_MARKED: Final = f"ct mark & {OURS | IN_TRANSIT | NARROW:#x} == {OURS:#x}"
@@ -170,6 +173,10 @@ def _for_arrivals(plan: Plan) -> _Chains:
             "ct direction original accept",
             "jump marking",
             *in_transit,
+            f"meta mark set meta mark & {~OURS & 0xFFFF_FFFF:#x}",
+        ],
+        "before_routing": [
+            f"meta mark & {_NUMBER_BITS:#x} != 0 {_IS_MARKED} ct direction reply meta mark set meta mark | {OURS:#x}"
         ],
         # With tcp_fwmark_accept, the socket inherits this mark, and keeps its way back while a firewall has flushed the table.
         "input": [f"{_IS_MARKED} meta l4proto tcp goto marking"],
