@@ -69,8 +69,9 @@ def keep_posting(cluster: DaemonCluster, chunks: int, passed: list[str], end: th
         while not end.wait(0.1):
             with contextlib.closing(HTTPConnection("127.0.0.1", 8000, timeout=30)) as connection:
                 connection.request("POST", "/", body(), {"Content-Length": str(chunks * len(CHUNK))})
-                host, size = connection.getresponse().read().decode().split()
-            assert int(size) == chunks * len(CHUNK)
+                answer = connection.getresponse().read().decode()
+            host, _, size = answer.partition(" ")
+            assert (host in map(cluster.address, HOSTS), size) == (True, str(chunks * len(CHUNK))), repr(answer)
             passed.append(host)
 
 

@@ -44,7 +44,7 @@ def host(packet_filter: str, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 
 def has_second_chance(host: BalancedHost, engine: str, version: int, port: int) -> bool:
     if engine == "nft":
-        return f"{VIPS[version]} . {port}" in host.run(HOST, "nft", "list", "ruleset")
+        return host.has_second_chance(VIPS[version], port)
     program = "iptables" if version == 4 else "ip6tables"
     rules = host.run(HOST, f"{program}-save")
     return f"--ctorigdstport {port} -g MINUTEMAN-RETRY" in rules
